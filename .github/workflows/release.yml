@@ -143,7 +143,7 @@ jobs:
           cp LICENSE client/python/
           python3 -m pip wheel --no-deps --wheel-dir target/packages ./client/python
           PYTHONPATH=target/packages/kvnode-$VERSION-py3-none-any.whl python3 -c 'import kvnode'
-      # A published release may be immutable, and its watchers are told at once.
+      # A published release may be immutable, and its watchers are notified at once.
       - name: Attach the files to a draft of the release
         env:
           GH_TOKEN: ${{ github.token }}

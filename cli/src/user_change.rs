@@ -45,7 +45,7 @@ pub(super) struct HeldGrant {
     pub(super) grant: Grant,
 }
 
-/// Lists the grants, so that an operator can revoke those that nobody intended.
+/// Lists the grants, so that an operator can revoke the unintended ones.
 pub(super) fn report_converted(grants: &[HeldGrant], output: &mut Output) {
     let row = |held: &HeldGrant| json!({ held.kind: held.name, "grant": held.grant.to_string() });
     output.json["converted_grants"] = grants.iter().map(row).collect();

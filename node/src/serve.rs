@@ -71,7 +71,7 @@ fn raise_and_check_limits(io_threads: u64) -> Result<(), Diagnostic> {
     Ok(())
 }
 
-/// Runs the server until it is told to stop. Does not return after a clean end: the process exits at once,
+/// Runs the server until a stop is requested. Does not return after a clean end: the process exits at once,
 /// without waiting for tasks that are left.
 pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     raise_and_check_limits(u64::try_from(settings.io_threads).unwrap_or(0))?;

@@ -1,7 +1,7 @@
 //! Finds the locks among the keys of a collection.
 //!
-//! Whoever wants the lock `NAME` writes the key `NAME/LEASE` with that lease, and holds the lock once no key
-//! under `NAME/` is older. Elections use the same keys.
+//! A client that wants the lock `NAME` writes the key `NAME/LEASE` with its lease, and holds the lock once no
+//! key under `NAME/` is older. Elections use the same keys.
 //!
 //! Source: etcd's lock recipe.
 

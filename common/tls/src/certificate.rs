@@ -70,7 +70,7 @@ impl Certificate {
         })
     }
 
-    /// Why no verifier accepts it from a node or a client, whoever issued it.
+    /// Why no verifier accepts it from a node or a client, regardless of its issuer.
     pub(crate) fn defect(&self, description: &str) -> Option<Error> {
         let (why, fix) = if !self.is_version_3 {
             (

@@ -144,7 +144,7 @@ export function span(seconds) {
 
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 
-/** Whether nobody is there any more. */
+/** Whether a member is dead or has left. */
 export const isGone = (m) => m.state === "dead" || m.state === "left";
 
 const TONES = { alive: "good", leaving: "note", left: "", suspected: "bad", dead: "bad" };

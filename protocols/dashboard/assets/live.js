@@ -1,4 +1,4 @@
-// What the node tells: the latest of everything, and whoever wants to hear of it.
+// The latest state that the node has reported, and its subscribers.
 
 export const live = { state: null, chord: null, feed: [], isConnected: false, isRefused: false };
 
@@ -14,7 +14,7 @@ function tell(what) {
   for (const f of listeners) f(what);
 }
 
-// A browser keeps few connections to one node, and each stream takes one: tabs that nobody sees let theirs go.
+// A browser keeps few connections to one node, and each stream takes one, so hidden tabs close theirs.
 const HIDDEN_TIME = 2000;
 // A node that is paused or cut off leaves its stream open and silent.
 const SILENCE_MS = 6000;
@@ -70,7 +70,7 @@ function connect() {
     if (opened.readyState === EventSource.CLOSED) setTimeout(() => { if (source === opened) connect(); }, live.isRefused ? REFUSED_RETRY_MS : RETRY_MS);
   });
   opened.addEventListener("open", () => {
-    // Another process at the same address counts its events anew.
+    // Another process at the same address numbers its events from the start.
     live.feed = [];
   });
 }

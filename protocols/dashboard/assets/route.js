@@ -13,7 +13,7 @@ export function href(page, params = {}) {
   return query ? `#${page}?${query}` : `#${page}`;
 }
 
-/** Opens a view. The page is told even if the view is already open, so that it can read again. */
+/** Opens a view. The page is notified even if the view is already open, so that it can read again. */
 export function go(page, params) {
   const before = location.hash;
   location.hash = href(page, params);

@@ -33,7 +33,7 @@ export async function poll(signal, get, show, ms = REFRESH_MS) {
   }
 }
 
-/** Runs `work` while the page is visible. Its signal is aborted when the page is hidden, and it starts anew when the page is back. */
+/** Runs `work` while the page is visible. Its signal is aborted when the page is hidden, and it starts again when the page is shown. */
 export function whileVisible(signal, work) {
   const visit = task(), changed = () => (document.hidden ? visit.stop() : visit.start(work));
   document.addEventListener("visibilitychange", changed, { signal });

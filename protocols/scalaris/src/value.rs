@@ -299,7 +299,7 @@ fn write_object(out: &mut Vec<u8>, mut members: ObjectMembers<'_>) -> io::Result
 
 /// Whether the JSON of these members would be parsed as a tagged object.
 fn looks_tagged(mut members: ObjectMembers<'_>, is_outermost: bool) -> bool {
-    // Most objects can be told by their first name, without decoding a member.
+    // Most objects can be recognised by their first name, without decoding a member.
     if members.clone().next_raw().is_none_or(|(name, _)| name != b"type") {
         return false;
     }

@@ -1,4 +1,4 @@
-//! Sets or deletes a key that nobody holds in one transaction, without reading it first. Such writes never
+//! Sets or deletes an unlocked key in one transaction, without reading it first. Such writes never
 //! conflict.
 //!
 //! Invariant: the transaction has the effect that a draft of the operation would have, or it has none and

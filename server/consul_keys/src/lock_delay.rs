@@ -1,4 +1,4 @@
-//! The lock delay: after a session has ended, nobody can lock its keys for a while, so that the old holder
+//! The lock delay: after a session has ended, its keys cannot be locked for a while, so that the old holder
 //! has time to notice.
 //!
 //! No clock is compared and no task waits for a session's end. A session has a second lease, which is renewed

@@ -1,6 +1,6 @@
 //! Checks that a backup which a command has selected in a destination was not planted there.
 //!
-//! Whoever has a retired secret can still encrypt for its backup key. With write access to the destination,
+//! A holder of a retired secret can still encrypt for its backup key. With write access to the destination,
 //! that person could add a backup that contains a new administrator, and wait for it to be restored.
 //!
 //! A ring does not go back to a retired key, so the order of the backups gives such a file away. For example,

@@ -89,7 +89,7 @@ pub enum Occasion {
     /// The interval has passed.
     #[default]
     Schedule,
-    /// Somebody waits for a backup that has just been verified.
+    /// A caller waits for a backup that has just been verified.
     Request,
     /// The same, and this ring is the one that goes on after a fork.
     TakeOver,

@@ -178,7 +178,7 @@ impl Transfer<'_> {
         reader.header().into_iter().for_each(|header| digest.update(&header.ring_records));
         let is_delta = reader.header().is_some_and(Header::is_delta);
         while let Some(block) = reader.next_block()? {
-            // Each backup measures the times of expiry anew, so they differ a little even in an idle ring.
+            // Each backup measures the times of expiry again, so they differ a little even in an idle ring.
             let block = if is_delta {
                 block
             } else {

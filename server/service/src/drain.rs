@@ -109,13 +109,13 @@ impl Drain {
         DrainGuard { _receiver: self.0.connections.subscribe() }
     }
 
-    /// When the client of a connection is told to reconnect; none before draining has started.
+    /// When the client of a connection is asked to reconnect; none before draining has started.
     fn expiry(&self, opened_at: Instant) -> Option<Instant> {
         let started_at = (*self.0.started_at.borrow())?;
         Some(if opened_at <= started_at { started_at } else { opened_at + CONNECTION_AGE_MAX })
     }
 
-    /// Whether the client of a connection should be told to reconnect.
+    /// Whether the client of a connection should be asked to reconnect.
     #[inline]
     pub fn has_expired(&self, opened_at: Instant) -> bool {
         self.expiry(opened_at).is_some_and(|at| at <= Instant::now())

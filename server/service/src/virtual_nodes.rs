@@ -7,7 +7,7 @@
 //! must not cost the ring a quorum.
 //!
 //! Invariants:
-//! 1. A node is listed only after it has joined, and until it is told to stop.
+//! 1. A node is listed only after it has joined, and until its stop is requested.
 //! 2. There are at most `NODES_MAX` nodes, and only one addition or removal runs at a time.
 //! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes
 //!    cannot cost the ring a quorum.

@@ -16,7 +16,7 @@ VALUES = ["", "x", "y", "one", "\x00\x01", "zz"]
 ENDS = ["", "", "\0", "a0", "b", "b0", "a", "d"]
 TARGETS = {"VERSION": "version", "CREATE": "create_revision", "MOD": "mod_revision", "LEASE": "lease"}
 REVISIONS = {"revision", "create_revision", "mod_revision", "compact_revision"}
-# Who answers is nobody's business here.
+# These fields identify the server that answers, so they always differ.
 IGNORED = {"cluster_id", "member_id", "raft_term"}
 
 

@@ -13,7 +13,7 @@ PATIENCE_S = 30
 
 
 def member(node, name, beats=True):
-    """Somebody who is in the group for as long as its heart beats."""
+    """A member that stays in the group while it sends heartbeats."""
     url = f"etcd3+http://{node}?membership_timeout=3&api_version=v3"
     coordinator = coordination.get_coordinator(url, name)
     coordinator.start(start_heart=beats)

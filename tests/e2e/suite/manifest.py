@@ -1,6 +1,6 @@
 """Checks a Kubernetes manifest against the published schemas, and that its parts name each other.
 
-manifest.py FILE VERSION...; prints as JSON what a pod is told.
+manifest.py FILE VERSION...; prints as JSON the configuration of a pod.
 """
 
 import json

@@ -1,6 +1,6 @@
 //! Proves that a chain can be restored: a restore would choose its last link, and all its links are intact.
 //!
-//! Both checks only read. They return `Ok(Some(_))` for a fault that a new chain mends, and `Err(_)` if they
+//! Both checks only read. They return `Ok(Some(_))` for a fault that a new chain fixes, and `Err(_)` if they
 //! could not tell.
 
 use super::{ChainJob, LinkId, Tip, is_transient};

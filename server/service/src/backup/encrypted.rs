@@ -11,7 +11,7 @@ use proto::v1::BackupChunk;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-/// What the cipher has written. It lends its output to nobody before its end.
+/// What the cipher has written. The cipher gives no access to its output before it ends.
 #[derive(Clone, Default)]
 struct Ciphertext(Arc<Mutex<Vec<u8>>>);
 

@@ -114,7 +114,8 @@ impl Unchanged {
 
 /// Takes this node's part in a standby, a promotion or a demotion, until the node stops.
 ///
-/// A member whose `--standby-of` is new to it passes `new_setting`, and is told when that value has proved to fit its ring.
+/// A member whose `--standby-of` is new to it passes `new_setting`, and is notified when that value has
+/// proved to fit its ring.
 pub async fn run(api: Api, new_setting: Option<oneshot::Sender<()>>) {
     let settings = &api.info.settings;
     if settings.standby.is_none() && settings.backup.is_none() {

@@ -3,7 +3,7 @@
 //! Watchers with the same prefixes and the same position have one cursor. The first that needs the step after
 //! it takes that step for all of them, so a crowd costs one poll and one read. One change brings watchers to
 //! the same position, because the core answers their polls together. A watcher that has fallen behind takes
-//! steps of its own, and delays nobody.
+//! steps of its own, and delays no other watcher.
 //!
 //! Invariants:
 //! 1. A cursor's position moves only after the keys that changed up to there have been read.

@@ -29,7 +29,7 @@ def is_there():
 
 
 class Page(http.server.BaseHTTPRequestHandler):
-    """A page of somebody else."""
+    """A page of another site."""
 
     def do_GET(self):
         self.send_response(200)

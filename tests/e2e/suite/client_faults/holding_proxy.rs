@@ -1,4 +1,4 @@
-//! An HTTP proxy for JSON and gRPC that keeps a copy of each commit, and delivers it again whenever it is told to.
+//! An HTTP proxy for JSON and gRPC that keeps a copy of each commit, and delivers it again on request.
 //!
 //! It can also lose the first sending of each call, and make the others wait. It passes all other requests at once.
 //! It refuses streams of calls, on which a proxy could repeat nothing.

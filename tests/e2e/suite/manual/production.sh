@@ -124,7 +124,7 @@ start_clients() {
   eventually application_reports '^counted .* hello$'
 }
 
-# The application reaches the new ring and is told to wait. The agent accepts a service that is in no backup.
+# The application reaches the new ring, which asks it to wait. The agent accepts a service that is in no backup.
 check_clients_wait() {
   eventually prints '^3 nodes' kvnode status
   eventually application_reports '^waiting KV-NODE-001'

@@ -16,7 +16,7 @@ use store::{CommitId, CommitSessionId};
 pub(super) struct Ticket {
     pub(super) id: CommitId,
     pub(super) point: CommitPoint,
-    /// The keys of the log as it was sent. Each sending reads any other key anew.
+    /// The keys of the log as it was sent. Each sending reads any other key again.
     pub(super) logged_keys: BTreeSet<String>,
 }
 

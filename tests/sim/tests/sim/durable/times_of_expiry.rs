@@ -1,4 +1,4 @@
-//! A TTL that nobody renews ends at its time, although the ring was down or had no leader.
+//! A TTL that is not renewed ends at its time, although the ring was down or had no leader.
 
 use super::support::{ALL, backup_step, config, revision};
 use dht::Config;
