@@ -48,9 +48,8 @@ class Guide(Case):
         self.assertEqual(successes(lambda _: guide.deposit(kv, "r1", "account/a", 100) is None), 4)
         self.assertEqual(successes(lambda _: guide.transfer(kv, "account/a", "account/b", 30)), 3)
         self.assertEqual((kv.get("account/b"), guide.total(kv)), (90, 100))
-        self.assertEqual(successes(lambda user: guide.register(kv, user, "ann")), 1)
         self.assertEqual(successes(lambda guest: guide.book(kv, guest, 2)), 2)
-        self.assertEqual([kv.count("user/"), kv.collection("concert").count("booking/")], [1, 2])
+        self.assertEqual(kv.count("booking/"), 2)
         with kv.collection("control").lease(60) as lease:
             self.assertEqual(successes(lambda _: guide.claim(kv, 7, lease.id)), 1)
 
@@ -63,13 +62,13 @@ class Guide(Case):
         self.assertRaises((kvnode.ConflictError, kvnode.LockLostError), guide.publish, kv, plan_after_a_long_pause)
         self.assertEqual(kv.get("plan/text"), "new")
 
-    def test_a_tenant_is_browsed_and_only_its_empty_folders_are_removed(self):
+    def test_a_tenant_is_browsed_by_folder(self):
         guide, kv = functions_of("tenants.md", shared_ring().folder), self.client()
-        tenant = kv.collection(f"tenant/{self.name}")
-        tenant.commit(kvnode.Operation.put(key, 1) for key in ("empty", "full", "full/file"))
-        self.assertEqual([guide.remove_folder(kv, self.name, each) for each in ("empty", "full")], [True, False])
+        tenant = f"tenant/{self.name}/"
+        kv.commit(kvnode.Operation.put(tenant + key, 1) for key in ("file", "folder/a", "folder/b"))
         folders, entries, token = guide.browse(kv, self.name, "")
-        self.assertEqual((folders, [entry.key for entry in entries], token), (["full/"], ["full"], None))
+        keys = [entry.key for entry in entries]
+        self.assertEqual((folders, keys, token), ([f"{tenant}folder/"], [f"{tenant}file"], None))
 
     def test_the_index_is_shown_as_the_example_has_it(self):
         (shown,) = re.findall(

@@ -47,6 +47,7 @@ mod memory;
 mod monitoring;
 mod multi_host;
 mod observability;
+mod orders;
 mod overlay;
 mod overload;
 mod patroni;
@@ -60,7 +61,6 @@ mod runner;
 mod scalaris;
 mod scalaris_clients;
 mod scaling;
-mod scheduler;
 mod stale_reads;
 mod status_counts;
 mod stubs;
@@ -125,6 +125,8 @@ enum Need {
     SystemdAndPrevious,
     /// Python with the gRPC packages, and the build backend of kvnode's own.
     Python,
+    /// Python and Node.js, without packages.
+    PythonAndNode,
     /// Go with its gRPC library, and Python.
     Go,
     /// Go, and the program of the last release.
@@ -232,7 +234,7 @@ const CASES: &[Case] = &[
     case("scaling::a_memory_only_ring_goes_from_3_to_20_to_3", scaling::memory_only, Need::Faults),
     case("scaling::a_durable_ring_goes_from_3_to_20_to_3", scaling::durable, Need::Faults),
     case("following::the_example_keeps_its_index_exact", following::index_stays_exact, Need::Previous),
-    case("scheduler::the_example_records_each_result_once_through_faults", scheduler::faults, Need::Go),
+    case("orders::the_example_keeps_its_books_exact", orders::stays_exact, Need::PythonAndNode),
     case("memory::values_that_do_not_fit_are_refused_in_time", memory::small_containers, Need::Nothing),
     case("memory::it_returns_to_the_system_after_a_mass_deletion", memory::mass_deletion, Need::Nothing),
     case("memory::changing_value_sizes_stay_within_the_limit", memory::changing_sizes, Need::Nothing),
@@ -760,6 +762,7 @@ fn unmet(need: Need) -> Option<String> {
         Need::Systemd => machines::systemd_missing(),
         Need::SystemdAndPrevious => machines::systemd_missing().or_else(|| release::previous_program().err()),
         Need::Python => interpreter(GRPC).err(),
+        Need::PythonAndNode => etcd::missing("python3", "-V").or_else(|| etcd::missing("node", "-v")),
         Need::Go => languages::go_missing(),
         Need::GoAndPrevious => languages::go_missing().or_else(|| unmet(Need::Previous)),
         Need::Stubs => stubs::missing(),

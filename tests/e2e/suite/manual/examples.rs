@@ -58,7 +58,8 @@ enum Step<'a> {
 /// Why the examples cannot run here, if they cannot.
 pub(crate) fn missing() -> Option<String> {
     let lacks = |program: &&str| Command::new(program).arg("--help").output().is_err();
-    let program = ["curl", "dig", "etcdctl", "prometheus", "promtool", "python3"].into_iter().find(lacks);
+    let program =
+        ["curl", "dig", "etcdctl", "node", "prometheus", "promtool", "python3"].into_iter().find(lacks);
     program.map(|program| format!("there is no {program}")).or_else(machines::systemd_missing)
 }
 
