@@ -1,4 +1,4 @@
-//! The audit log: who changed, listed or administered what, and who was refused (`docs/guide/audit.md`).
+//! The audit log: who changed, listed or administered what, and who was refused (`docs/guide/security.md`).
 //!
 //! No protocol decides what is recorded. Refusals are recorded where callers are authenticated and
 //! authorized, and requests where they are submitted to the core.
