@@ -32,9 +32,15 @@ use crate::replication::Replicas;
 use messages::api::Phase;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Effect, Event, Message, Reply};
+use paxos::LogUpdate;
+use store::Command;
 
 /// The shared logs are written again whenever the WAL has grown by `wal_slack_bytes` divided by this.
 const BASES_PER_SLACK: usize = 8;
+/// The WAL must also have grown by this many times the last base, which repeats all undecided entries.
+const GROWTH_PER_BASE_MIN: usize = 4;
+/// The approximate size of a row in a shared log's table.
+const TABLE_ROW_BYTES: usize = 12;
 
 /// The parts of the node's state that change without setting `Journal::has_node_changed`, so they are compared instead.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -70,6 +76,8 @@ pub(crate) struct WalWriter {
     intact_from: u64,
     /// Whether the last batch has had checkpoints of replicas.
     has_rewritten: bool,
+    /// The approximate size of the last base that `add_base` has written.
+    base_bytes: usize,
 }
 
 impl WalWriter {
@@ -119,8 +127,8 @@ impl WalWriter {
         if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
             // If the WAL has grown too long, this writes new checkpoints for the replicas with the oldest pins, which moves
             // those pins forward. The more data the batch has, the more it writes, so that checkpoints outpace the writes.
-            let written_bytes = journal.records.iter().map(record_bytes).sum();
             if let Some(intact_from) = self.add_base(ctx, replicas, has_changes) {
+                let written_bytes = ctx.journal.as_ref()?.records.iter().map(record_bytes).sum();
                 let count = |ctx: &Context| ctx.journal.as_ref().map_or(0, |journal| journal.records.len());
                 let before = count(ctx);
                 checkpoints::rewrite_oldest(ctx, replicas, self.last_change, intact_from, written_bytes);
@@ -153,18 +161,21 @@ impl WalWriter {
 
     /// Writes the shared logs again if their last base is old or damaged. Returns the first batch in which a replica's checkpoint
     /// depends on no damaged part of the WAL, or `None` if there is none yet.
-    fn add_base(&self, ctx: &mut Context, replicas: &mut Replicas, has_changes: bool) -> Option<u64> {
+    fn add_base(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_changes: bool) -> Option<u64> {
         let journal = ctx.journal.as_mut()?;
         let (Some(first), Some(last)) = (journal.bases.front().copied(), journal.bases.back().copied())
         else {
             return Some(self.intact_from);
         };
         let grown_bytes = journal.head.position.saturating_sub(last.position);
+        let interval_bytes =
+            (ctx.config.wal_slack_bytes / BASES_PER_SLACK).max(GROWTH_PER_BASE_MIN * self.base_bytes);
         // An idle node must not keep writing bases because of their own size.
-        let is_old = grown_bytes >= ring::to_u64(ctx.config.wal_slack_bytes / BASES_PER_SLACK)
-            && (has_changes || self.has_rewritten);
+        let is_old = grown_bytes >= ring::to_u64(interval_bytes) && (has_changes || self.has_rewritten);
         if (is_old || last.batch < self.intact_from) && journal.can_be_base() {
+            let before = journal.records.len();
             replicas.write_shared_logs(journal);
+            self.base_bytes = journal.records[before..].iter().map(record_bytes).sum();
         }
         if first.batch >= self.intact_from {
             return Some(self.intact_from);
@@ -361,17 +372,17 @@ fn is_vote(effect: &Effect) -> bool {
 
 /// The approximate size of a record's data.
 fn record_bytes(record: &WalRecord) -> usize {
+    let entry_bytes = |update: &LogUpdate<Command>| -> usize {
+        update.entries.iter().flat_map(|(_, entry)| entry.commands()).map(Command::size_bytes).sum()
+    };
     match record {
-        WalRecord::Log { update, .. } => update
-            .entries
-            .iter()
-            .flat_map(|(_, entry)| entry.commands())
-            .map(store::Command::size_bytes)
-            .sum(),
+        WalRecord::Log { update, .. } => entry_bytes(update),
+        WalRecord::SharedCheckpoint { table, update, .. } => {
+            TABLE_ROW_BYTES * table.rows().len() + entry_bytes(update)
+        }
         WalRecord::Chunk { chunk, .. } => chunk.size_bytes(),
         WalRecord::Node(_)
         | WalRecord::Checkpoint { .. }
-        | WalRecord::SharedCheckpoint { .. }
         | WalRecord::Remove { .. }
         | WalRecord::Clear
         | WalRecord::Times(_) => 0,

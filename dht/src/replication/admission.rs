@@ -12,6 +12,7 @@
 //! (`super::compares`). It returns to the backlog after each slice, as an `Input::Comparison`.
 
 use super::backlog::{Backlog, Input};
+use super::shared::Sharing;
 use super::{Replicas, compares};
 use crate::context::Context;
 use crate::context::disk::space;
@@ -66,13 +67,21 @@ impl Cost {
     }
 }
 
-/// Whether the leader has to refuse an attempt for now. The four tests for a write are, in order: too much is undecided, writes
-/// are throttled so that the transfer of a replica can keep up, a large deletion has yet to store its tombstones, or too much
-/// waits for the next sync. A query is refused only if it would have to step over the keys of such a deletion.
-fn is_overloaded(ctx: &Context, replica: &Partition, op: &PartitionOp, cost: Cost) -> bool {
+/// Whether the leader has to refuse an attempt for now. The tests for a write are, in order: too much is undecided in the
+/// partition or its shared log, writes are throttled so that the transfer of a replica can keep up, a large deletion has yet to
+/// store its tombstones, or too much waits for the next sync. A query is refused only if it would have to step over the keys of
+/// such a deletion.
+fn is_overloaded(
+    ctx: &Context,
+    sharing: &Sharing,
+    replica: &Partition,
+    op: &PartitionOp,
+    cost: Cost,
+) -> bool {
     let Cost { size_bytes, work_bytes } = cost;
     if let PartitionOp::Execute(_, action) = op {
         replica.is_overloaded(ctx, size_bytes, work_bytes)
+            || sharing.is_overloaded(&ctx.config, replica, size_bytes)
             || replica.lacks_write_credit(action)
             || replica.awaits_deletions(ctx, action, work_bytes)
             || ctx.is_batch_full(size_bytes)
@@ -199,7 +208,9 @@ impl Replicas {
         }
         let cost = Cost::of(replica, &op);
         // The record of the checked conditions has made a long transaction larger, and it may no longer fit into a message.
-        if is_overloaded(ctx, replica, &op, cost) || (is_long && compares::is_too_large(ctx, &mut op)) {
+        if is_overloaded(ctx, &self.sharing, replica, &op, cost)
+            || (is_long && compares::is_too_large(ctx, &mut op))
+        {
             return reject_as_overload(ctx, caller);
         }
         if matches!(op, PartitionOp::Execute(..))

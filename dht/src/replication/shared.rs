@@ -167,6 +167,7 @@ impl Replicas {
         while let Some(shared) = self.all.get_mut(id)
             && let Some((index, entry)) = shared.log.next_decided()
         {
+            self.sharing.log(id).term.on_decided(index);
             let written_ms = shared.take_written_time(index, &entry);
             let EntryPayload::Shared(op) = &entry.command else { continue };
             if shared.log.is_stale(&entry) {

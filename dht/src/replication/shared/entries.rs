@@ -6,11 +6,12 @@
 //! 1. A partition's proposals enter the shared log in their order, and before its release.
 //! 2. The proposals of one call of `propose_together` are in one entry.
 
-use super::state::Draft;
+use super::state::{Draft, Sharing};
 use crate::config::Config;
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::Replicas;
+use messages::link::SMALL_BYTES_MAX;
 use paxos::SharedOp;
 use ring::PartitionId;
 use store::Command;
@@ -23,6 +24,24 @@ const ENTRIES_PER_MESSAGE: usize = 8;
 /// What a part counts towards the limits on a message, beyond its size and its work.
 pub(super) fn part_cost_bytes(config: &Config) -> usize {
     config.batch_bytes_max / PARTS_PER_MESSAGE
+}
+
+impl Sharing {
+    /// Whether a write of this size has to wait until the partition's shared log has decided more. The partitions' own
+    /// limits would add up to far too much, and each base repeats all undecided entries.
+    #[inline]
+    pub(in crate::replication) fn is_overloaded(
+        &self,
+        config: &Config,
+        replica: &Partition,
+        size_bytes: usize,
+    ) -> bool {
+        let Some(state) = replica.log.shared_log().and_then(|log| self.logs.get(&log)) else { return false };
+        // As in a partition's own log, small writes do not wait for larger ones.
+        let limit = config.undecided_bytes_max;
+        let size_limit = if size_bytes > SMALL_BYTES_MAX { limit } else { limit + limit / 4 };
+        state.term.undecided_bytes + state.term.draft.size_bytes >= size_limit
+    }
 }
 
 impl Replicas {
@@ -92,7 +111,7 @@ impl Replicas {
     }
 
     fn propose_draft(&mut self, log: PartitionId) {
-        let Draft { parts, work_bytes, awaited_by, .. } =
+        let Draft { parts, size_bytes, work_bytes, awaited_by } =
             core::mem::take(&mut self.sharing.log(log).term.draft);
         if !parts.is_empty()
             && let Some(shared) = self.propose_op(log, SharedOp::Parts(parts))
@@ -102,6 +121,7 @@ impl Replicas {
             for member in awaited_by {
                 shared.log.announce_to(member, index);
             }
+            self.sharing.log(log).term.on_proposed(index, size_bytes);
         }
     }
 

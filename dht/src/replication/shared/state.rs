@@ -7,7 +7,7 @@ use messages::shared_log::SharedLogMessage;
 use paxos::{Ballot, Index, Part, Replica};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use smallvec::SmallVec;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use store::Command;
 
 /// The state of all shared logs of a node.
@@ -76,6 +76,9 @@ impl Standing {
 #[derive(Debug, Default)]
 pub(super) struct Term {
     pub(super) draft: Draft,
+    /// The index and size of each undecided entry with parts, and the sum of those sizes.
+    pub(super) undecided: VecDeque<(Index, usize)>,
+    pub(super) undecided_bytes: usize,
     /// The partitions know that the entries up to this index were sent.
     pub(super) marked_up_to: Index,
     /// The `Join` entries that members have reported, each as its partition and index.
@@ -87,6 +90,19 @@ pub(super) struct Term {
     pub(super) refused_until: Time,
     /// Whether an entry of this leader was invalid, so that it has to resign.
     pub(super) is_broken: bool,
+}
+
+impl Term {
+    pub(super) fn on_proposed(&mut self, index: Index, size_bytes: usize) {
+        self.undecided.push_back((index, size_bytes));
+        self.undecided_bytes += size_bytes;
+    }
+
+    pub(super) fn on_decided(&mut self, decided: Index) {
+        while let Some((_, size_bytes)) = self.undecided.pop_front_if(|(index, _)| *index <= decided) {
+            self.undecided_bytes -= size_bytes;
+        }
+    }
 }
 
 /// The leader's next entry.

@@ -552,3 +552,25 @@ fn a_partition_with_a_busy_collection_uses_its_own_log() {
     assert_eq!(joined(&h, 1), 3);
     await_sharing(&mut h, &ALL);
 }
+
+#[test]
+fn a_shared_log_that_decides_nothing_stays_short_and_is_rarely_written_again() {
+    const VALUE_BYTES: usize = 900;
+    let (mut h, keys) = ring(Hosts::with(1, config()));
+    let [a, b, c] = h.roles();
+    let bases = |h: &mut Hosts| h.cluster.coverage().reached()["checkpoint of a shared log"];
+    let before = bases(&mut h);
+    h.hold(&[a], &[b, c], |message| matches!(message, Message::Log { .. }));
+    for key in keys.iter().cycle().take(200) {
+        h.submit(a, put_bytes(key, VALUE_BYTES));
+        h.advance_ms(2);
+    }
+    let undecided = shared(&h, a).expect("it has the log").log.undecided();
+    let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
+    let limit = config().undecided_bytes_max;
+    assert!((limit..limit * 3 / 2).contains(&undecided_bytes), "{undecided_bytes} bytes");
+    let written = bases(&mut h) - before;
+    assert!((1..10).contains(&written), "{written} bases");
+    h.heal();
+    write_keys(&mut h, a, "later", 12);
+}
