@@ -33,12 +33,30 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Up to this many followers are all asked at once, so that a silent one delays nothing.
 const ASKED_AT_ONCE_MAX: usize = 2;
 
+/// Tells the terms apart in which one node has led a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct TermId {
+    /// The ballot in the log that decides the partition's entries. A joined partition's own ballot never changes.
+    ballot: Ballot,
+    /// The index of its `Join`, because it can leave a shared log and return under the same ballot.
+    join: Option<Index>,
+}
+
+impl TermId {
+    fn of(replicas: &Replicas, replica: &Partition) -> TermId {
+        match replica.log.shared_log().and_then(|id| replicas.get(id)) {
+            Some(shared) => TermId { ballot: shared.log.promised(), join: Some(replica.log.members().index) },
+            None => TermId { ballot: replica.log.promised(), join: None },
+        }
+    }
+}
+
 /// A partition that has yet to be proved.
 #[derive(Debug)]
 struct Awaited {
     id: PartitionId,
-    /// The ballot under which this node led it when the request arrived.
-    ballot: Ballot,
+    /// The term in which this node led it when the request arrived.
+    term: TermId,
     /// Followers may already know the entries up to this index as decided, so the proof waits until the leader does too.
     after: Index,
     /// Whether a quorum has yet to confirm the leader. False if the request itself has done so (see `begin`).
@@ -93,7 +111,7 @@ impl LeadershipProofs {
             }
             awaited.push(Awaited {
                 id: replica.id,
-                ballot: replica.log.promised(),
+                term: TermId::of(replicas, replica),
                 after: replica.log.highest_sent(),
                 needs_confirmation,
             });
@@ -124,7 +142,7 @@ impl LeadershipProofs {
 
     fn verdict(&self, ctx: &Context, replicas: &Replicas, awaited: &Awaited) -> Verdict {
         let leads =
-            |replica: &&Partition| replica.log.is_leader() && replica.log.promised() == awaited.ballot;
+            |replica: &&Partition| replica.log.is_leader() && TermId::of(replicas, replica) == awaited.term;
         let Some(replica) = replicas.get(awaited.id).filter(leads) else { return Verdict::Deposed };
         let is_confirmed =
             !awaited.needs_confirmation || replica.log.is_confirmed(&ctx.process, self.check_id);
@@ -211,5 +229,28 @@ fn few_followers(ctx: &Context, partitions: &[&Partition]) -> BTreeSet<NodeId> {
                 partition.needed -= 1;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::TermId;
+    use crate::partition::Partition;
+    use crate::replication::Replicas;
+    use crate::replication::shared::tests::{joined, shared_log};
+    use paxos::shared::TableRow;
+
+    fn term(join: u64, shared_round: u64) -> TermId {
+        let mut replicas = Replicas::default();
+        let shared: Partition = shared_log(shared_round, TableRow { index: join, is_joined: true });
+        replicas.all.insert(shared.id, shared);
+        TermId::of(&replicas, &joined(join, join, 3))
+    }
+
+    #[test]
+    fn the_term_of_a_joined_partition_ends_with_that_of_its_shared_log_and_with_its_release() {
+        assert_eq!(term(10, 1), term(10, 1));
+        assert_ne!(term(10, 1), term(10, 2));
+        assert_ne!(term(10, 1), term(20, 1));
     }
 }

@@ -18,6 +18,8 @@ mod catch_up;
 mod entries;
 mod joins;
 mod state;
+#[cfg(test)]
+pub(super) mod tests;
 
 use super::{PartitionNotice, Replicas, persistence, prepare_outbox};
 use crate::config::PREFETCHED_MESSAGES_MAX;
