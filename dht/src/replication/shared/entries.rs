@@ -45,11 +45,12 @@ impl Sharing {
 }
 
 impl Replicas {
-    /// Whether this node can propose in all these partitions with one entry.
+    /// Whether this node can propose in all these partitions with one entry of a shared log. A partition's own log would
+    /// not do even for one partition: it does not skip the entries that follow one which an election has replaced.
     pub(crate) fn can_propose_together(&self, ids: &[PartitionId]) -> bool {
         let log_of = |id: &PartitionId| {
             let log = &self.all.get(*id)?.log;
-            (log.is_serving() && !log.is_sealed()).then(|| log.shared_log().unwrap_or(*id))
+            if log.is_serving() && !log.is_sealed() { log.shared_log() } else { None }
         };
         let first = ids.first().and_then(log_of);
         first.is_some() && ids.iter().all(|id| log_of(id) == first)
