@@ -27,7 +27,8 @@ pub(crate) struct Missing {
     undecided_transactions: u64,
 }
 
-fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
+/// The first names, and the number of the others.
+pub(crate) fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
     let more = names.len().saturating_sub(NAMED_MAX);
     let named = names.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     if more == 0 { named } else { format!("{named}, and {more} more") }

@@ -18,6 +18,8 @@ const RECOVERY_WARNING: &str = "Recovery can lose acknowledged writes, also on o
     do not recover: start this node with an empty directory, and retire its old id with 'kvnode remove'.";
 const REMOVAL_NOTE: &str = "recovery undoes the node's removal in this directory only. It stops again if it meets a member that has it \
     as removed, so stop those members first, and do not start them with their directories again";
+const TRUNCATED_NOTE: &str = "if partitions stay unavailable once the other members are back, no member has the lost writes: run \
+    'kvnode salvage'. Then compare the replicas with 'kvnode verify'";
 const RESUMED_NOTE: &str =
     "an interrupted run was finished first: the files from before it are in the preceding set-aside folder";
 
@@ -146,6 +148,7 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
     let mut output = survey.output(&format!("recovered {kept} of {target}; the node can be started"));
     output.notes.push("the state and the figures are those before the recovery".to_owned());
     output.notes.extend(survey.is_removed().then(|| REMOVAL_NOTE.to_owned()));
+    output.notes.extend((!survey.summary.truncated.is_empty()).then(|| TRUNCATED_NOTE.to_owned()));
     let sizes = WalSizes::for_capacity(dir.free_bytes().map_err(|e| diagnose(&e))?);
     let original =
         dir.install(node, survey.replay.into_recovered(), sizes.segment_bytes).map_err(|e| diagnose(&e))?;

@@ -67,6 +67,7 @@ impl Salvage {
             "intervals": r.intervals,
             "share_millionths": r.share_millionths,
             "intervals_lost_whole": r.intervals_lost_whole,
+            "partitions_out_of_step": r.partitions_out_of_step,
             "silent_members": r.silent_members,
             "sources_lost": r.sources_lost,
             "intervals_failed": r.intervals_failed,
@@ -81,7 +82,13 @@ impl Salvage {
         let exit = if is_open { Exit::Findings } else { Exit::Done };
         let warning = "the ring's users and index definitions are in one of these partitions, so a salvage can revive revoked tokens \
                        and lose users; check 'kvnode user list' afterwards, and see 'kvnode restore --only-users'";
-        let warnings = Vec::from_iter(r.affects_users.then(|| warning.to_owned()));
+        let mut warnings = Vec::from_iter(r.affects_users.then(|| warning.to_owned()));
+        if !r.partitions_out_of_step.is_empty() {
+            warnings.push(format!(
+                "the last transactions may be applied only in part, because these partitions are behind or ahead of the others: {}",
+                crate::partial::listed(r.partitions_out_of_step.iter().map(u32::to_string))
+            ));
+        }
         Ok(Output { exit, warnings, has_changed: r.executed, ..Output::new(text, json, table) })
     }
 }

@@ -12,7 +12,8 @@
 //! sets again (`versions`).
 //!
 //! Invariants:
-//! 1. A partition that has a quorum is never touched.
+//! 1. A partition that has a quorum is never touched, unless all its replicas are out of step with their
+//!    shared log.
 //! 2. The log continues at an index whose upper bits are the ring's next recovery epoch and some random bits,
 //!    so no earlier index or membership recurs. Of two concurrent recoveries, the higher index wins. The
 //!    versions continue from the clock, so they rise even if no replica remembers an earlier recovery.
@@ -108,10 +109,13 @@ impl ForcedRecovery {
         // The ring stays in its epoch unless a partition is recovered.
         report.recovery_epoch = old_epoch;
         for id in ctx.partitions.all() {
-            if survey.has_quorum(id) {
+            if survey.can_continue(id) {
                 continue;
             }
             report.partitions += 1;
+            if !survey.in_step(id).all(|is_in_step| is_in_step) {
+                report.out_of_step.push(id);
+            }
             // The latest membership wins, and then the most recent log. The node's id breaks ties, so that every coordinator
             // picks the same replica.
             let best = survey
@@ -150,7 +154,7 @@ impl ForcedRecovery {
 /// the partition's latest reported membership, because they may be in a later one that no survivor knows of.
 fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
     let mut silent = BTreeMap::new();
-    for partition in ctx.partitions.all().filter(|partition| !survey.has_quorum(*partition)) {
+    for partition in ctx.partitions.all().filter(|partition| !survey.can_continue(*partition)) {
         // A member of the partition that is missing from this node's member table was not even asked.
         let is_unknown = |n: &&NodeRef| n.id != ctx.me.id && ctx.members.get(n.id).is_none();
         let unknown =

@@ -11,7 +11,7 @@ use crate::context::timing::Timing;
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use messages::message::{Message, ReplicaSummary};
-use paxos::Membership;
+use paxos::{Ballot, Membership};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,6 +83,20 @@ impl Survey {
             };
             members.nodes.iter().filter(has_reported).count() >= members.quorum()
         })
+    }
+
+    /// For each reported replica of the partition's newest membership, whether it is in step with its shared log, if any.
+    pub(super) fn in_step(&self, id: PartitionId) -> impl Iterator<Item = bool> {
+        let newest = self.newest_members(id).map(|members| members.index);
+        let current = self.replicas(id).iter().filter(move |(_, s)| Some(s.members.index) == newest);
+        // See `Replicas::recency`.
+        current.map(|(_, summary)| summary.recency.0 != Ballot::SHARED)
+    }
+
+    /// Whether the partition can continue without a forced recovery. A quorum includes a replica that is in step, from
+    /// which the others catch up, unless an offline recovery has lost entries.
+    pub(super) fn can_continue(&self, id: PartitionId) -> bool {
+        self.has_quorum(id) && self.in_step(id).any(|is_in_step| is_in_step)
     }
 }
 

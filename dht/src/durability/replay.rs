@@ -16,7 +16,9 @@
 //! most of their time would go to cache misses.
 //!
 //! The records of a shared log are passed on to its partitions as they are read. A partition skips the parts
-//! that its checkpoint has, so the checkpoints can be of any age.
+//! that its checkpoint has, so the checkpoints can be of any age. An offline command may find records that it
+//! cannot link to a checkpoint of their shared log. If this node is the only member, the partitions still take
+//! their parts, so a gap ends only those that had a part in it.
 //!
 //! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot.
 //! The replay limits their size.
@@ -29,10 +31,11 @@ use core::fmt;
 use messages::compat::Level;
 use messages::greeting::BootMark;
 use messages::storage::{NodeRecord, RecordTimes, WalRecord, WriteBatch};
-use paxos::shared::SharedTable;
-use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
+use paxos::shared::{SharedTable, log_id};
+use paxos::{Entry, EntryPayload, Index, LogSnapshot, LogUpdate, Outbox, Replica};
 use ring::{NodeId, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 
 /// The most bytes of deferred puts that wait to be applied.
@@ -89,7 +92,7 @@ pub struct ReplaySummary {
     pub replicas: usize,
     /// Replicas whose snapshot is damaged. They keep their votes, and get their data from another member.
     pub damaged: Vec<PartitionId>,
-    /// Replicas that end at a gap left by [`Replay::skip_damage`].
+    /// Replicas that end at a gap left by [`Replay::skip_damage`], or that it may have put out of step with their shared log.
     pub truncated: Vec<PartitionId>,
     /// Keys in the intact replicas.
     pub keys: usize,
@@ -157,6 +160,10 @@ pub struct Replay {
     pub(crate) retain_from: u64,
     /// Whether [`Replay::skip_damage`] was called, so that a gap in a log is no error.
     has_gaps: bool,
+    /// The number of the last batch that was not read, because it is damaged or obsolete.
+    last_missing: u64,
+    /// The undecided entries of shared logs that cannot be replayed because of a gap, each with its log and index.
+    unlinked: Vec<(PartitionId, Index, Arc<Entry<Command>>)>,
     /// The size of the puts that were deferred since all of them were last applied.
     deferred_bytes: usize,
     /// The settings of the node that is starting, if there is one.
@@ -185,6 +192,9 @@ impl Replay {
         let is_first_batch = self.last.batch == 0;
         let start_position = if is_first_batch { end_position } else { self.last.position };
         let start = WalPosition { batch: batch.number, position: start_position };
+        if batch.number > self.last.batch + 1 {
+            self.last_missing = batch.number - 1;
+        }
         let mut next_times = None;
         let mut can_be_base = true;
         for record in batch.records {
@@ -356,6 +366,7 @@ impl Replay {
 
     /// Replaces a shared log, unless the checkpoint only repeats it. Its retained entries then stay.
     fn apply_shared_checkpoint(&mut self, id: PartitionId, snapshot: LogSnapshot, table: SharedTable) {
+        self.decide_unlinked(id, snapshot.index);
         if self
             .shared
             .get(&id)
@@ -372,7 +383,20 @@ impl Replay {
         update: LogUpdate<Command>,
         times: Option<&RecordTimes>,
     ) -> Result<(), RestoreError> {
+        if let Some((shared, has_gap)) = self.shared.get_mut(&id)
+            && self.has_gaps
+            && !*has_gap
+            && update.after > shared.log.last()
+        {
+            *has_gap = true;
+            self.unlinked.extend(undecided_entries(shared));
+        }
         let Some((shared, has_gap)) = self.shared.get_mut(&id).filter(|(_, has_gap)| !has_gap) else {
+            if self.has_gaps {
+                let entries = (update.after.saturating_add(1)..=Index::MAX).zip(update.entries);
+                self.unlinked.extend(entries.map(|(index, (_, entry))| (id, index, entry)));
+                self.decide_unlinked(id, update.chosen);
+            }
             return Ok(());
         };
         if let Some(times) = times {
@@ -408,6 +432,33 @@ impl Replay {
         Ok(())
     }
 
+    /// Passes the unlinked entries up to `chosen` to their partitions, if the log has only one member. With several, an entry
+    /// could be that of a deposed leader, which only the missing records would show.
+    fn decide_unlinked(&mut self, id: PartitionId, chosen: Index) {
+        for (_, _, entry) in self.unlinked.extract_if(.., |(log, index, _)| *log == id && *index <= chosen) {
+            for part in entry.parts() {
+                let Some(replica) = self.replicas.get_mut(&part.partition) else { continue };
+                let nodes = &replica.partition.log.members().nodes;
+                if nodes.len() == 1 && log_id(nodes) == id && !replica.ends_at_gap {
+                    replica.ends_at_gap = !replica.partition.decide_part(part, None);
+                    replica.apply_decided();
+                }
+            }
+        }
+    }
+
+    /// At the end of the WAL, applies all entries of the shared log whose only member is this node. Its own vote decides them.
+    fn decide_own_entries(&mut self) {
+        let own = self
+            .shared
+            .values()
+            .filter(|(shared, has_gap)| !has_gap && shared.log.members().nodes.len() == 1);
+        self.unlinked.extend(own.flat_map(|(shared, _)| undecided_entries(shared)));
+        while let Some(id) = self.unlinked.first().map(|(id, ..)| *id) {
+            self.decide_unlinked(id, Index::MAX);
+        }
+    }
+
     /// Checks at the end of the WAL that no replica has been left at a gap.
     pub(crate) fn check_complete(&self) -> Result<(), RestoreError> {
         let has_gap = self.replicas.values().any(|replica| replica.ends_at_gap);
@@ -433,15 +484,19 @@ impl Replay {
 
     /// What the batches so far hold.
     pub fn summary(&mut self) -> ReplaySummary {
+        if self.has_gaps {
+            self.decide_own_entries();
+        }
         self.apply_deferred();
-        let is_truncated = |replica: &ReplayedReplica| {
-            let Partition { id, log, .. } = &replica.partition;
-            let lacks_parts = |shared: &PartitionId| {
-                self.shared.get(shared).is_none_or(|(shared, has_gap)| {
-                    *has_gap || shared.table.row(*id).index > log.chosen() + 1
-                })
+        let has_lost_batches = self.last_missing >= self.retain_from.max(1);
+        let is_out_of_step =
+            |replica: &Partition| match self.shared.get(&log_id(&replica.log.members().nodes)) {
+                // In an intact WAL, such a replica was only catching up.
+                Some((shared, false)) => has_lost_batches && !replica.is_in_step_with(shared),
+                Some((_, true)) | None => replica.log.shared_log().is_some(),
             };
-            replica.ends_at_gap || (self.has_gaps && log.shared_log().as_ref().is_some_and(lacks_parts))
+        let is_truncated = |replica: &ReplayedReplica| {
+            replica.ends_at_gap || (self.has_gaps && is_out_of_step(&replica.partition))
         };
         let ids = |predicate: &dyn Fn(&ReplayedReplica) -> bool| {
             self.replicas.iter().filter(|(_, replica)| predicate(replica)).map(|(id, _)| *id).collect()
@@ -494,6 +549,7 @@ impl Replay {
     ///
     /// The node's peers accept that WAL even if they remember a later one, and the node no longer counts itself as removed.
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
+        self.release_own_partitions();
         self.apply_deferred();
         let mut journal = Journal::default();
         for (id, (mut shared, _)) in self.shared {
@@ -511,6 +567,26 @@ impl Replay {
         let batches = (1..).zip(node.into_iter().chain(replicas));
         batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
     }
+
+    /// Returns the partitions whose only member is this node to their own logs, and drops their shared log. One that is out of
+    /// step would otherwise wait for a release at an index that it never reaches. With other members, that needs a salvage.
+    fn release_own_partitions(&mut self) {
+        self.decide_own_entries();
+        let me = self.node.as_ref().map(|node| node.id);
+        let is_own = |log: &Replica<Command>| log.members().nodes.iter().all(|node| Some(node.id) == me);
+        for ReplayedReplica { partition, .. } in self.replicas.values_mut() {
+            if is_own(&partition.log) {
+                let next = partition.log.chosen() + 1;
+                partition.log.decide_release(next, &mut Outbox::default());
+            }
+        }
+        self.shared.retain(|_, (shared, _)| !is_own(&shared.log));
+    }
+}
+
+/// The undecided entries of a shared log, in the form of `Replay::unlinked`.
+fn undecided_entries(shared: &Partition) -> impl Iterator<Item = (PartitionId, Index, Arc<Entry<Command>>)> {
+    shared.log.undecided().filter_map(|(index, _)| Some((shared.id, index, shared.log.entry(index)?)))
 }
 
 /// The node's own state, changed so that it no longer counts as an old copy or as removed.

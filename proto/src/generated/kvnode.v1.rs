@@ -3736,6 +3736,10 @@ pub struct SalvageResponse {
     /// among them. Lost revocations would make tokens valid again.
     #[prost(bool, tag = "11")]
     pub affects_users: bool,
+    /// The partitions of which a surviving replica is behind or ahead of the others
+    /// in its shared log. Their last transactions may be applied only in part.
+    #[prost(uint32, repeated, tag = "12")]
+    pub partitions_out_of_step: ::prost::alloc::vec::Vec<u32>,
 }
 /// The request to remove a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -337,6 +337,7 @@ impl Api {
             intervals: to_u32(r.partitions),
             share_millionths: r.share_ppm,
             intervals_lost_whole: to_u32(r.partitions_lost),
+            partitions_out_of_step: r.out_of_step.iter().map(|id| id.0).collect(),
             sources_lost: to_u32(r.sources_lost),
             intervals_failed: to_u32(r.failed),
             keys: u64::try_from(r.keys).unwrap_or(u64::MAX),

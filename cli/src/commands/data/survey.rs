@@ -67,8 +67,8 @@ impl Survey {
         }
         if !summary.truncated.is_empty() {
             let what = format!(
-                "the log ends early, at a gap, in {}",
-                errors::count_text(summary.truncated.len(), "replica")
+                "a gap in the log may have cost these partitions writes, or their parts of transactions: {}",
+                crate::partial::listed(summary.truncated.iter().map(|id| id.0.to_string()))
             );
             log_damage.push(Damage { location: None, what });
         }
@@ -172,7 +172,9 @@ impl Survey {
             let file = location.map(|at| at.file.display().to_string());
             damage.push(json!({ "file": file, "offset": location.map(|at| at.offset), "what": what }));
         }
-        let json = fields.into_iter().chain([("damage", damage.into())]).collect();
+        let truncated: Vec<u32> = summary.truncated.iter().map(|id| id.0).collect();
+        let lists = [("damage", damage.into()), ("partitions_truncated", truncated.into())];
+        let json = fields.into_iter().chain(lists).collect();
         let exit = if self.state().0 == "intact" { Exit::Done } else { Exit::Findings };
         Output {
             exit,

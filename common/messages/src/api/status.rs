@@ -25,6 +25,8 @@ pub struct RecoveryReport {
     pub share_ppm: u32,
     /// Partitions without a quorum of which no replica is left.
     pub partitions_lost: usize,
+    /// Partitions of which a survivor is out of step with its shared log. They may keep or lack half of a joint entry.
+    pub out_of_step: Vec<PartitionId>,
     /// Surviving replicas that could not be read completely. The current core always reports 0.
     pub sources_lost: usize,
     /// Partitions that could not be recovered. The command has to be repeated for them.

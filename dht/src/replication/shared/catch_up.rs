@@ -15,12 +15,32 @@ use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::{Replicas, prepare_outbox};
 use messages::shared_log::SharedLogMessage;
-use paxos::shared::SharedTable;
+use paxos::shared::{SharedTable, TableRow, log_id};
 use paxos::{Ballot, Entry, Index, LogSnapshot, Part, PaxosBody, PaxosMessage, SharedOp};
 use ring::{NodeRef, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Command;
+
+impl Partition {
+    /// Whether this replica has all parts that the shared log of its members has decided, and none that this log lacks.
+    pub(crate) fn is_in_step_with(&self, shared: &Partition) -> bool {
+        // The table itself supplies a release.
+        let last_part = |row: TableRow| row.index.saturating_sub(u64::from(!row.is_joined));
+        let (join, chosen) = (self.log.members().index, self.log.chosen());
+        let decided = last_part(shared.table.row(self.id));
+        if chosen <= decided || self.log.shared_log().is_none() {
+            return chosen >= decided;
+        }
+        let mut table = shared.table.clone();
+        for op in shared.log.undecided_ops() {
+            table.apply(op);
+        }
+        let row = table.row(self.id);
+        // A later `Join` than the table knows has yet to be adopted.
+        chosen <= if join > row.index { join } else { last_part(row) }
+    }
+}
 
 impl Replicas {
     /// Prepares a message for a shared log, and returns false if it has to be dropped.
@@ -198,10 +218,20 @@ impl Replicas {
 
     /// How up to date a replica is, for a forced recovery. All partitions of a shared log rank their members alike, so
     /// they continue from one survivor, and no entry survives in only some of them.
+    ///
+    /// Exactly the replicas that are out of step have the ballot [`Ballot::SHARED`], which is below that of any election.
     pub(crate) fn recency(&self, replica: &Partition) -> (Ballot, Index) {
-        let shared = replica.log.shared_log().and_then(|id| self.all.get(id));
-        let in_step = shared.filter(|shared| replica.log.chosen() >= shared.table.row(replica.id).index);
-        in_step.unwrap_or(replica).log.recency()
+        let id = log_id(&replica.log.members().nodes);
+        let is_joined = replica.log.shared_log().is_some();
+        let is_awaited = self.sharing.logs.get(&id).is_some_and(|state| state.awaited.contains(&replica.id));
+        match self.all.get(id) {
+            Some(shared) if is_awaited || !replica.is_in_step_with(shared) => {
+                (Ballot::SHARED, replica.log.last())
+            }
+            Some(shared) if is_joined => shared.log.recency(),
+            None if is_joined => (Ballot::SHARED, replica.log.last()),
+            Some(_) | None => replica.log.recency(),
+        }
     }
 
     /// The undecided entries of a replica that a forced recovery keeps, because lost members may have decided them.

@@ -211,6 +211,8 @@ impl Replicas {
                 && replicated.ready.len() <= JOINS_MAX
                 && !self.sharing.disputed.contains(&replica.id)
                 && is_ready(ctx, replica)
+                // An offline recovery can put a partition behind its row. Its `Join` would be neither adopted nor cancelled.
+                && self.all.get(id).is_none_or(|shared| shared.table.row(replica.id).index < replica.log.chosen())
             {
                 replicated.ready.push(replica.id);
             }

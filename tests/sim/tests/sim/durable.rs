@@ -23,6 +23,7 @@ mod mixed_rings;
 mod moves;
 mod power_cuts;
 mod reboots;
+mod recovered;
 mod removal;
 mod replaced;
 mod restarts;

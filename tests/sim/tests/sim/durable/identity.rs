@@ -1,16 +1,13 @@
 //! A durable node serves only the ring that it was meant for.
 
-use super::support::{ALL, config, hosts, ring};
+use super::support::{ALL, config, hosts, install_recovered, ring};
 use dht::{Config, DhtNode};
 use messages::api::RemoveOutcome;
 use messages::{Effect, Event, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Time};
 use sim::hosts::Hosts;
 use sim::network::address;
-use sim::volume::{DATA_DIR, Exit};
-use std::path::Path;
-use std::sync::Arc;
-use storage::DataDir;
+use sim::volume::Exit;
 
 /// Cuts host 1 off, and asks it to remove the nodes at these hosts.
 fn remove_at_cut_off_host(h: &mut Hosts, others: &[u16]) -> Vec<NodeId> {
@@ -32,13 +29,10 @@ fn salvage(h: &mut Hosts) -> usize {
     report.absent.len()
 }
 
-/// Runs `kvnode data recover` on a volume.
+/// Runs `kvnode data recover` on an intact volume.
 fn recover(h: &mut Hosts, volume: u16, node: NodeId) {
-    let (batches, disk) = (h.stored(volume).into_recovered(), h.copy(volume));
-    let dir = DataDir::open(Arc::new(disk.clone()), Path::new(DATA_DIR)).expect("the directory opens");
-    dir.install(node, batches, 1 << 20).expect("the disk has space");
-    drop(dir);
-    h.volume(volume).restore(disk.fork());
+    let replay = h.stored(volume);
+    install_recovered(h, volume, node, replay);
 }
 
 #[test]

@@ -1,16 +1,20 @@
 //! Rings, requests and disk inspection that the schedules share.
 
-use dht::Config;
+use dht::{Config, Replay};
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::stale::{StaleTarget, Staleness};
 use messages::storage::NodeRecord;
 use messages::{Failure, Reply, Request, RequestId};
+use ring::NodeId;
 use sim::Machine;
 use sim::hosts::{Hosts, durable_config};
 use sim::mutant::MutantNode;
 use sim::mutation;
+use sim::volume::DATA_DIR;
 use std::panic::catch_unwind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use storage::DataDir;
 use store::backup::BackupEntry;
 use store::collection::{Op, Put, Txn};
 use store::restore::RestoreId;
@@ -136,6 +140,15 @@ pub(crate) fn segments<M: Machine>(h: &mut Hosts<M>, volume: u16) -> Vec<PathBuf
 /// The node's state as its volume has it.
 pub(crate) fn node_record<M: Machine>(h: &mut Hosts<M>, volume: u16) -> NodeRecord {
     h.stored(volume).summary().node.expect("the node has stored its state")
+}
+
+/// Replaces the WAL of a volume with what `kvnode data recover` makes of this replay.
+pub(crate) fn install_recovered(h: &mut Hosts, volume: u16, node: NodeId, replay: Replay) {
+    let disk = h.copy(volume);
+    let dir = DataDir::open(Arc::new(disk.clone()), Path::new(DATA_DIR)).expect("the directory opens");
+    dir.install(node, replay.into_recovered(), 1 << 20).expect("the disk has space");
+    drop(dir);
+    h.volume(volume).restore(disk.fork());
 }
 
 /// Runs until the batch that is on its way to a volume is synced.
