@@ -19,10 +19,13 @@ use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// The size of the smallest ring that tolerates a failure.
 pub const NODES: usize = 3;
+/// The time in which the partitions of a healthy ring join their shared logs.
+const JOINS_WITHIN: Duration = Duration::from_secs(5);
 /// The files of a ring in the fault network, to which `/run` is private.
 const DIR: &str = "/run/ring";
 
@@ -104,8 +107,25 @@ impl Ring {
         }
     }
 
+    /// Waits until the first node's partitions have joined their shared logs, which changes their preferred leaders. Some
+    /// rings never share logs, so the wait may end without that.
+    fn await_shared_logs(&self) {
+        let have_joined = || {
+            let Ok((200, page)) = crate::http::get(self.node(0)?.client_addr(), "/metrics") else {
+                return Ok(());
+            };
+            let value = |name: &str| page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            let joined = value("kvnode_partitions_joined");
+            ensure(joined.is_none() || joined == value(r#"kvnode_replicas{state="active"}"#), || {
+                format!("{joined:?} have joined")
+            })
+        };
+        drop(until("the partitions have joined", JOINS_WITHIN, have_joined));
+    }
+
     /// The nodes that should hold a key or a collection. The first is the preferred leader.
     pub fn replicas(&self, name: &str) -> Res<Vec<usize>> {
+        self.await_shared_logs();
         let location = self.query(0, &["locate", name])?;
         let mut replicas: Vec<&Value> = location["replicas"].as_array().into_iter().flatten().collect();
         replicas.sort_by_key(|replica| replica["home"] != true);

@@ -101,6 +101,20 @@ fn a_new_ring_shares_one_log_within_seconds_and_keeps_it() {
 }
 
 #[test]
+fn every_node_names_the_leader_of_the_shared_log_as_the_preferred_one() {
+    let (mut h, keys) = ring(Hosts::with(1, config()));
+    let leader = h.at(h.roles()[0]);
+    for (key, host) in keys.iter().zip(ALL.into_iter().cycle()) {
+        let reply = h.call(host, Request::Locate { key: Key::new(key.as_bytes()) });
+        let Reply::Located(location) = reply else { panic!("{reply:?}") };
+        assert_eq!(
+            location.replicas[usize::from(location.preferred_slot)].1.map(|node| node.id),
+            Some(leader)
+        );
+    }
+}
+
+#[test]
 fn the_writes_to_many_partitions_take_one_entry() {
     let (mut h, keys) = ring(Hosts::with(1, config()));
     let [a, ..] = h.roles();
