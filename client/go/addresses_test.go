@@ -38,7 +38,7 @@ func freeze(t *testing.T, kv *Client) {
 
 func TestAMembersAddressThatHasPassedToAnotherRingGetsNoCall(t *testing.T) {
 	t.Parallel()
-	r := ownRing(t, 3)
+	r := ownRing(t, 3, eachNodeLeads)
 	kv, key := connect(t, Config{Endpoints: r.addresses[0]}), ""
 	var member *node
 	until(t, "another member leads a key", func() bool {

@@ -90,7 +90,7 @@ func TestCancellationAtAnyPointReportsATrueOutcomeAndLeavesNoLock(t *testing.T) 
 }
 
 func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
-	r := sharedRing(t)
+	r := ownRing(t, 3, eachNodeLeads)
 	kv := connect(t, Config{Endpoints: r.addresses[0]})
 	routes := awaitRoutes(t, kv, 3)
 	for i := 0; i < 100; i++ {

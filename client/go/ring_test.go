@@ -176,6 +176,9 @@ func sharedRing(t *testing.T) *ring {
 	return shared
 }
 
+// eachNodeLeads keeps the partitions in their own logs, whose leaders are spread over the nodes.
+const eachNodeLeads = "KVNODE_SHARED_LOGS=false"
+
 func ownRing(t *testing.T, size int, env ...string) *ring {
 	r := newRing(size)
 	r.env = env

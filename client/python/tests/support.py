@@ -267,9 +267,9 @@ class Case(unittest.TestCase):
         self.addCleanup(resource.close)
         return resource
 
-    def own_ring(self, size: int = 3) -> Ring:
+    def own_ring(self, size: int = 3, node_args: Sequence[object] = ()) -> Ring:
         ring: Ring = self.closing(Ring(size))
-        ring.start()
+        ring.start(node_args)
         return ring
 
     def client(self, endpoints: str | list[str] | None = None, **settings: Any) -> kvnode.Client:

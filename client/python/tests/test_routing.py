@@ -13,6 +13,8 @@ from support import Case, Proxy, Ring, shared_ring, slow, until
 def nodes_of(kv):
     return kv._inner._transport.nodes
 
+EACH_NODE_LEADS = ["--shared-logs=false"]
+
 
 def await_members(kv, count, key="key"):
     def knows_all():
@@ -43,7 +45,7 @@ class Routing(Case):
         return calls
 
     def test_keys_batches_transactions_and_collections_go_to_their_leader(self):
-        ring, calls = shared_ring(), self.record_calls()
+        ring, calls = self.own_ring(node_args=EACH_NODE_LEADS), self.record_calls()
         kv = self.client(ring.endpoints[0])
         await_members(kv, 3)
         nodes, used = nodes_of(kv), set()
@@ -98,7 +100,7 @@ class Routing(Case):
 
     @slow
     def test_an_address_that_has_passed_to_another_ring_gets_no_call(self):
-        ring = self.own_ring()
+        ring = self.own_ring(node_args=EACH_NODE_LEADS)
         kv = self.client(ring.endpoints[0], timeout=60)
         await_members(kv, 3)
         until(lambda: kv.get("key", True) and any(self.leads(kv, f"key{n}", ring.endpoints[2]) for n in range(50)))

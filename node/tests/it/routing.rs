@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 60;
+const EACH_NODE_LEADS: &str = "--shared-logs=false";
 
 /// A client that knows only this node.
 async fn connect(node: &Node) -> Client {
@@ -61,7 +62,8 @@ async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
 #[ignore = "slow"]
 async fn a_leader_that_the_client_cannot_reach_is_served_through_the_others() {
     let ([first, second], ip) = (launch::ring(), address());
-    let unreachable = launch::spawn(ip, &[first.ip()], &["--http-advertise", &format!("{ip}:28000")]);
+    let flags = ["--http-advertise", &format!("{ip}:28000"), EACH_NODE_LEADS];
+    let unreachable = launch::spawn(ip, &[first.ip()], &flags);
     let nodes = [first, second, launch::ready(unreachable)];
     launch::wait_fully_replicated(&nodes);
     let kv = connect(&nodes[0]).await;
@@ -79,7 +81,7 @@ async fn a_leader_that_the_client_cannot_reach_is_served_through_the_others() {
 #[ignore = "slow"]
 async fn batches_transactions_and_listings_of_an_ordinary_user_reach_every_node() {
     let folder = Folder::new("routing");
-    let nodes: [Node; 3] = folder.rooted_ring(&[]);
+    let nodes: [Node; 3] = folder.rooted_ring(&[EACH_NODE_LEADS]);
     let token = folder.root(&nodes[0], "user add shop --write key-").ok();
     let kv = Client::builder([nodes[0].endpoint()]).token(token).connect().await.unwrap();
     for kind in ["change", "transaction"] {

@@ -16,7 +16,7 @@ const CLOSE_NOTICED: Duration = Duration::from_secs(1);
 
 /// The members advertise proxies. They stay alive when those are redirected, so no refresh can save a client.
 pub(crate) fn run() -> Res<()> {
-    let site = Site::start(&["--http-advertise", "{ip}:8009"])?;
+    let site = Site::start(&["--http-advertise", "{ip}:8009", "--shared-logs=false"])?;
     let proxy_of = |ip: &_| LossyProxy::start_at((*ip, 8009).into(), (*ip, 8000).into());
     let proxies = site.ips.iter().map(proxy_of).collect::<Res<Vec<_>>>()?;
     let (endpoint, members) = (proxies[0].endpoint(), &proxies[1..]);
