@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub const QUIET: Duration = Duration::from_secs(2);
 /// How long a new ring may take to settle.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(2);
-/// Partitions that have not joined a shared log after this much quiet keep their own, as they do without `--shared-logs`.
+/// Partitions that have not joined a shared log after this much quiet keep their own, as with `--shared-logs=false`.
 const JOINS_WITHIN: Duration = Duration::from_secs(10);
 const JOINED: &str = "kvnode_partitions_joined";
 

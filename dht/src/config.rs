@@ -327,7 +327,7 @@ impl Default for Config {
             busy_operations_per_second: 100,
             override_hold: Duration::from_secs(60),
             log_bytes_max: usize::MAX,
-            shares_logs: false,
+            shares_logs: true,
             sharing_delay: Duration::from_secs(1),
             operation_deadline: Duration::from_secs(5),
             attempt_timeout: Duration::from_millis(700),

@@ -56,12 +56,7 @@ fn start_transfers(kv: &Client) -> JoinSet<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow, but in the gate"]
 async fn transfers_are_applied_once_while_their_leader_is_killed_and_after_all_nodes_are() {
-    let start = || {
-        launch::new_ring_at(&addresses::<3>())
-            .flags(&["--shared-logs"])
-            .history(None)
-            .start_durable(&std::env::temp_dir())
-    };
+    let start = || launch::new_ring_at(&addresses::<3>()).history(None).start_durable(&std::env::temp_dir());
     let mut ring: Ring = block_in_place(start).unwrap();
     let kv = ring.client(0..3).deadline(Duration::from_mins(2)).connect().await.unwrap();
     eventually("a commit is a joint entry", async || {

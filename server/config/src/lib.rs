@@ -461,7 +461,7 @@ pub const SETTINGS: &[Setting] = &[
             "shared-logs",
             &["KVNODE_SHARED_LOGS"],
             "",
-            "false",
+            "true",
             "Let partitions with the same replicas share one log, which makes small writes and transactions cheaper; \
              --shared-logs=false on any replica returns them to their own logs",
         )

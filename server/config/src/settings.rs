@@ -425,9 +425,9 @@ mod tests {
     }
 
     #[test]
-    fn logs_are_shared_only_on_request() {
-        assert!(Settings::from_flags(&[("shared-logs", "true")]).expect("valid").core.shares_logs);
-        assert!(!Settings::from_flags(&[]).expect("valid").core.shares_logs);
+    fn logs_are_shared_unless_that_is_turned_off() {
+        assert!(Settings::from_flags(&[]).expect("valid").core.shares_logs);
+        assert!(!Settings::from_flags(&[("shared-logs", "false")]).expect("valid").core.shares_logs);
     }
 
     #[test]

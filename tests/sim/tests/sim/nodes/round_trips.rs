@@ -91,3 +91,9 @@ fn durable_nodes_take_as_many_round_trips_as_memory_only_ones() {
     };
     assert_eq!(count(ring), [1, 1, 1, 3, 2]);
 }
+
+#[test]
+fn a_later_transaction_takes_one_round_trip_in_a_shared_log() {
+    // The partitions join while the nodes are still near each other.
+    assert_eq!(count(|seed, count| Hosts::new(seed).formed(count)), [1, 1, 1, 2, 1]);
+}
