@@ -353,6 +353,9 @@ impl Gateway {
                 PartitionOp::QueryOrChecksum(collection.clone(), query.clone())
             }
             GatewayOp::FollowerKeyRead(key) => PartitionOp::ReadOrChecksum(key.clone()),
+            GatewayOp::FinishTx { tx, places: Some(places), .. } => {
+                PartitionOp::FinishPlaced(Options(()), *tx, places.clone())
+            }
             GatewayOp::FinishTx { tx, commits, .. } => PartitionOp::FinishTx(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
@@ -484,6 +487,7 @@ impl Gateway {
             | AttemptResult::ValueOmitted { .. }
             | AttemptResult::Point(_)
             | AttemptResult::TxStatus(_)
+            | AttemptResult::CommittedAt(..)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)

@@ -879,9 +879,15 @@ impl DhtNode {
             HistoryRead::Key(query) => {
                 (ctx.partition(&query.key), limits::check(&ctx.config, &query.key, None))
             }
-            HistoryRead::Summary(partition) if ctx.partitions.contains(*partition) => (*partition, None),
+            HistoryRead::Summary(partition) | HistoryRead::End(partition)
+                if ctx.partitions.contains(*partition) =>
+            {
+                (*partition, None)
+            }
             // There is no such partition. The caller has got its number from a ring that this node has since left.
-            HistoryRead::Summary(partition) => (*partition, Some(Failure::NotReady { phase: ctx.phase })),
+            HistoryRead::Summary(partition) | HistoryRead::End(partition) => {
+                (*partition, Some(Failure::NotReady { phase: ctx.phase }))
+            }
         };
         self.begin_operation(id, invalid, partition, GatewayOp::History(Box::new(HistoryOp::Read(read))));
     }

@@ -190,7 +190,9 @@ impl ProposalKey {
             Command::OpenNamedSession { gateway, name } => {
                 Some(ProposalKey::OpenSession(*gateway, name.nonce))
             }
-            Command::FinishTx { tx, .. } => Some(ProposalKey::FinishTx(*tx)),
+            Command::FinishTx { tx, .. } | Command::FinishPlaced { tx, .. } => {
+                Some(ProposalKey::FinishTx(*tx))
+            }
             Command::History(_) => Some(ProposalKey::History),
             Command::CloseSession { .. }
             | Command::ForgetDecision { .. }
@@ -235,6 +237,8 @@ struct PendingRequests {
     // What transactions hold up, or have asked for.
     /// Reads of a locked key, which wait for the outcome of its transaction.
     blocked: Vec<BlockedRead>,
+    /// A watch waits for the release of the exclusive locks up to this version.
+    awaited_version: Index,
     /// Writes and lock requests that wait for a key lock.
     locks: LockQueue,
     /// The keys at which retried transactions take turns, so that they do not conflict again.
@@ -582,7 +586,12 @@ impl Partition {
             PartitionOp::OpenNamedSession(name) => {
                 self.propose(ctx, caller, Command::OpenNamedSession { gateway: caller.node.id, name })
             }
-            PartitionOp::FinishTx(tx, commits) => self.finish_tx(ctx, caller, tx, commits),
+            PartitionOp::FinishTx(tx, commits) => {
+                self.finish_tx(ctx, caller, Command::FinishTx { tx, commits })
+            }
+            PartitionOp::FinishPlaced(_, tx, places) => {
+                self.finish_tx(ctx, caller, Command::FinishPlaced { tx, places })
+            }
             PartitionOp::Execute(seq, action) => {
                 if self.may_compact_first_revision(&action) {
                     self.propose_internal(Command::KeepFirstRevision);
@@ -785,14 +794,17 @@ impl Partition {
         // The keys that may get a TTL are collected first, because applying a `FinishTx` removes the locks that name them.
         let ttl_writes = self.ttl_writes(index, command);
         // This applies the command to the records, and updates the indexes along with them.
-        let answer = self.indexes.apply(&mut self.records, index, command, index_steps);
+        let mut answer = self.indexes.apply(&mut self.records, index, command, index_steps);
+        if !self.records.history().queues().is_empty() {
+            answer = self.with_place(ctx, index, command, answer);
+        }
         // The logical clock that gives transactions their ages follows the log. Otherwise the first transactions that this node
         // coordinates could count as older than all that are under way.
         if let Some(evaluated) = answer.evaluated() {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
-        if let Command::FinishTx { tx, .. } = command {
-            self.unblock_reads(ctx, *tx);
+        if let Some((tx, _)) = command.finished() {
+            self.unblock_reads(ctx, tx);
         }
         if self.log.is_leader() {
             self.start_ttls(ctx, ttl_writes);
@@ -891,7 +903,7 @@ fn is_collection_operation(op: &PartitionOp) -> bool {
 
 /// Whether applying a command may take or release a transaction's key locks.
 fn may_change_locks(command: &Command) -> bool {
-    matches!(command, Command::FinishTx { .. })
+    command.finished().is_some()
         || matches!(command, Command::Execute { action, .. } if action.lock_holder().is_some())
 }
 
@@ -917,7 +929,7 @@ fn is_served_during_restore(op: &PartitionOp) -> bool {
     } else {
         // A transaction from before a demotion may end only when its ring has become a standby.
         matches!(op, PartitionOp::Backup(_) | PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_))
-            || matches!(op, PartitionOp::FinishTx(..))
+            || matches!(op, PartitionOp::FinishTx(..) | PartitionOp::FinishPlaced(..))
     }
 }
 

@@ -387,7 +387,7 @@ impl Replicas {
         ctx: &mut Context,
         id: PartitionId,
         tx: store::TxId,
-        status: store::TxStatus,
+        status: (store::TxStatus, Option<store::transaction::places::Places>),
         checked_at: Time,
     ) {
         let Some(replica) = self.all.get_mut(id) else { return };
@@ -432,7 +432,11 @@ impl Replicas {
         // A committed transaction's finish, the entry that releases its locks, may wait to share a message with the next entry.
         if let PartitionOp::FinishTx(tx, is_committed) = op
             && is_committed
-            && self.defer_finish(ctx, id, caller, tx)
+            && self.defer_finish(ctx, id, caller, (tx, None))
+        {
+            return;
+        } else if let PartitionOp::FinishPlaced(_, tx, places) = &op
+            && self.defer_finish(ctx, id, caller, (*tx, Some(places)))
         {
             return;
         }

@@ -36,6 +36,7 @@ use crate::transaction::access::{Accesses, Conclusion, Evaluated, LockMode};
 use crate::transaction::commit_id::ReadPoint;
 use crate::transaction::joint::{JointCommit, JointOutcome, JointPart, JointResult};
 use crate::transaction::once::{CollectionPart, Concluded, OnceConclusion, OnceTicket};
+use crate::transaction::places::Places;
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::value::Value;
@@ -188,6 +189,13 @@ pub enum Command {
     History(HistoryStep),
     /// This partition's part of a joint entry. Needs feature level 8.
     Joint(Box<JointPart>),
+    /// [`Command::FinishTx`] for a committed transaction with places, which its events record. Needs feature level 8.
+    FinishPlaced {
+        /// The transaction.
+        tx: TxId,
+        /// Its places.
+        places: Places,
+    },
 }
 
 /// An operation that runs in a client session.
@@ -336,6 +344,9 @@ pub enum CommandResult {
     Concluded(Box<Concluded>),
     /// The result of [`Action::ConcludeJointly`] without a conflict. It is never truncated.
     Joint(Arc<JointResult>),
+    /// [`CommandResult::Evaluated`] with the transaction's place in this log. No command yields it: a replica that keeps a
+    /// history adds the index to its answer, from feature level 8 on.
+    EvaluatedAt(Box<Evaluated>, Index),
 }
 
 impl CommandResult {
@@ -344,7 +355,7 @@ impl CommandResult {
     pub fn evaluated(&self) -> Option<&Evaluated> {
         if let CommandResult::Concluded(concluded) = self {
             Some(&concluded.evaluated)
-        } else if let CommandResult::Evaluated(evaluated) = self {
+        } else if let CommandResult::Evaluated(evaluated) | CommandResult::EvaluatedAt(evaluated, _) = self {
             Some(evaluated)
         } else if let CommandResult::Joint(result) = self {
             Some(&result.evaluated)
@@ -366,7 +377,9 @@ impl CommandResult {
         match self {
             CommandResult::Refused { value, .. } => value.is_some(),
             CommandResult::Edited(edited) => (**edited).as_ref().is_ok_and(has_items),
-            CommandResult::Evaluated(evaluated) => has_values(evaluated),
+            CommandResult::Evaluated(evaluated) | CommandResult::EvaluatedAt(evaluated, _) => {
+                has_values(evaluated)
+            }
             CommandResult::Concluded(concluded) => {
                 has_values(&concluded.evaluated) || concluded.edited().is_some_and(has_items)
             }
@@ -400,7 +413,9 @@ impl CommandResult {
             | CommandResult::Forgotten
             | CommandResult::NameSpent { .. }
             | CommandResult::Closed => 0,
-            CommandResult::Evaluated(evaluated) => evaluated.size_bytes(),
+            CommandResult::Evaluated(evaluated) | CommandResult::EvaluatedAt(evaluated, _) => {
+                evaluated.size_bytes()
+            }
             CommandResult::Concluded(concluded) => concluded.size_bytes(),
             CommandResult::Joint(result) => result.size_bytes(),
         }
@@ -421,7 +436,9 @@ impl CommandResult {
                 size_of::<EditResult>() + results.map_or(0, TxnResult::heap_bytes)
             }
             CommandResult::Conflict(keys) => self.size_bytes() + size_of::<Key>() * keys.capacity(),
-            CommandResult::Evaluated(_) => self.size_bytes() + size_of::<Evaluated>(),
+            CommandResult::Evaluated(_) | CommandResult::EvaluatedAt(..) => {
+                self.size_bytes() + size_of::<Evaluated>()
+            }
             CommandResult::Joint(_) => self.size_bytes() + size_of::<JointResult>(),
             CommandResult::Concluded(concluded) => {
                 let results = concluded.edited().and_then(|edited| edited.txn.as_ref());
@@ -467,6 +484,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Evaluated(_)
+            | CommandResult::EvaluatedAt(..)
             | CommandResult::Joint(_)
             | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => self.clone(),
@@ -496,6 +514,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Evaluated(_)
+            | CommandResult::EvaluatedAt(..)
             | CommandResult::Joint(_)
             | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => false,
@@ -521,6 +540,26 @@ impl JointPart {
 }
 
 impl Command {
+    /// The finish of a committed transaction.
+    pub fn finish(tx: TxId, places: Option<Places>) -> Command {
+        match places {
+            Some(places) => Command::FinishPlaced { tx, places },
+            None => Command::FinishTx { tx, commits: true },
+        }
+    }
+
+    /// The transaction whose locks it releases, and whether that has committed, if it is a finish.
+    #[inline]
+    pub fn finished(&self) -> Option<(TxId, bool)> {
+        if let Command::FinishTx { tx, commits } = self {
+            Some((*tx, *commits))
+        } else if let Command::FinishPlaced { tx, .. } = self {
+            Some((*tx, true))
+        } else {
+            None
+        }
+    }
+
     /// The gateway's operation that it answers, if any.
     #[inline]
     pub fn seq(&self) -> Option<SessionSeq> {
@@ -568,6 +607,7 @@ impl Command {
             | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
             Command::History(step) => step.size_bytes(),
             Command::Joint(part) => part.size_bytes(),
+            Command::FinishPlaced { places, .. } => places.size_bytes(),
             Command::OverridePlacement { members } => NODE_ID_BYTES * members.len(),
             Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
             Command::CheckpointLeases { collection, leases } => {
@@ -618,14 +658,12 @@ impl Action {
             Action::Administer { collection, step } => collection.as_bytes().len() + step.size_bytes(),
             Action::Prepare { accesses, .. } => accesses.size_bytes(),
             Action::Conclude(conclusion) => {
-                HEADER_BYTES
-                    + PARTICIPANT_BYTES * conclusion.participants.len()
-                    + conclusion.accesses.size_bytes()
+                HEADER_BYTES + conclusion.participants.size_bytes() + conclusion.accesses.size_bytes()
             }
             Action::ConcludeOnce(conclusion) => {
                 let collection_bytes = conclusion.collection.as_ref().map_or(0, CollectionPart::size_bytes);
                 HEADER_BYTES
-                    + PARTICIPANT_BYTES * conclusion.participants.len()
+                    + conclusion.participants.size_bytes()
                     + conclusion.accesses.size_bytes()
                     + collection_bytes
             }

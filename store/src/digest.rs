@@ -209,9 +209,7 @@ fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> W
     for ((session, seq), decision) in records.decisions.range((first_session, first_seq)..) {
         let fields = match decision {
             // The last field tells a commit without participants from an abort.
-            Decision::Committed(participants) => {
-                participants.iter().map(|id| id.0.into()).chain([1]).collect()
-            }
+            Decision::Committed(participants) => participants.numbers().into_iter().chain([1]).collect(),
             Decision::Aborted => Vec::new(),
         };
         to.item(NO_KEY, [*session, *seq, 0], &fields, NO_VALUE)?;

@@ -32,7 +32,7 @@ mod trim;
 
 pub use ages::EventAges;
 pub(crate) use event::EVENT_BYTES;
-pub use event::{Cause, Event, Floor, Loss};
+pub use event::{Cause, Event, Floor, Loss, PlacedEntries, PlacedEntry};
 pub use queue::Queue;
 pub use rule::{RULES_MAX, Rule, Rules, Scope};
 pub use trim::Trim;

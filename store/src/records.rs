@@ -48,7 +48,7 @@ use crate::collection::{Collection, KeyRange, RangeEnd};
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::garbage::Garbage;
-use crate::history::{Cause, History};
+use crate::history::{Cause, History, PlacedEntry};
 use crate::key::{Key, compare_in_order, in_order};
 use crate::packed_map::PackedMap;
 use crate::record::{Index, Record, RecordRef};
@@ -56,6 +56,7 @@ use crate::restore::{FIRST_VERSION_MAX, Versioning};
 use crate::sessions::{ClientSessions, SeqStatus};
 use crate::snapshot_progress::{OutgoingSnapshot, SnapshotCursor};
 use crate::transaction::commit_ids::CommitIds;
+use crate::transaction::places::Participants;
 use crate::transaction::state::TxState;
 use crate::transaction::{Decision, Intent, Lock, TxId};
 use crate::ttl::KeyAge;
@@ -64,9 +65,10 @@ use crate::usage::{Meter, PlainMeter};
 use backup::Pin;
 use core::hint::black_box;
 use core::ops::Bound;
-use ring::{NodeId, PartitionId};
+use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
 const TTL_BYTES: usize = 200;
@@ -126,6 +128,8 @@ pub struct Records {
     pub(crate) ttl_starts: Option<Box<TtlStarts>>,
     /// Where the last entry of a promotion has stopped. It only saves the next one a search.
     leases_started_until: Option<(Key, crate::LeaseId)>,
+    /// What the events of the current entry record about its transaction. It is `None` between entries.
+    placed: Option<Arc<PlacedEntry>>,
     /// The written keys with their previous values, while `report_replaced` has switched that on.
     replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,
@@ -467,6 +471,7 @@ impl Records {
                 return CommandResult::Done { version: raised, value: None };
             }
             Command::FinishTx { tx, commits } => self.finish_tx(version, tx, *commits),
+            Command::FinishPlaced { tx, places } => self.finish_placed(version, tx, places),
             Command::ForgetDecision { tx } => {
                 self.decisions.remove(&(tx.session, tx.seq));
             }
@@ -714,10 +719,10 @@ impl Records {
     }
 
     /// The participants of a committed transaction whose decision is recorded here.
-    pub fn participants(&self, tx: &TxId) -> &[PartitionId] {
+    pub fn participants(&self, tx: &TxId) -> Option<&Participants> {
         match self.decisions.get(&(tx.session, tx.seq)) {
-            Some(Decision::Committed(participants)) => participants,
-            Some(Decision::Aborted) | None => &[],
+            Some(Decision::Committed(participants)) => Some(participants),
+            Some(Decision::Aborted) | None => None,
         }
     }
 }

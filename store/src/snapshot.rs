@@ -234,8 +234,11 @@ impl Records {
         }
         let mut changes = Vec::new();
         let has_all_events =
-            self.history.send_events(&mut out.events, &mut budget.bytes_left, |queue, run| {
-                changes.push((ItemName::Events(queue), Some(Item::Events(Box::new(run)))));
+            self.history.send_events(&mut out.events, &mut budget.bytes_left, |queue, run, placed| {
+                let run = Box::new(run);
+                let item =
+                    if placed.is_empty() { Item::Events(run) } else { Item::PlacedEvents(run, placed) };
+                changes.push((ItemName::Events(queue), Some(item)));
             });
         if !has_all_events {
             return Form::Part(Part { changes, is_last: false });

@@ -21,6 +21,7 @@
 
 use crate::collection::{CollectionMetadata, CollectionQuota, LeaseId};
 use crate::command::CommandResult;
+use crate::history::PlacedEntries;
 use crate::history::snapshot::{EventRun, Outline};
 use crate::key::Key;
 use crate::record::Index;
@@ -28,6 +29,7 @@ use crate::restore::Versioning;
 use crate::sessions::ClientSession;
 use crate::sessions::named::SpentNames;
 use crate::transaction::commit_id::CommitHorizon;
+use crate::transaction::places::Participants;
 use crate::transaction::state::TxState;
 use crate::transaction::{CommitId, Decision, KeyLock, Lock, TxId};
 use crate::ttl::KeyAge;
@@ -175,6 +177,7 @@ pub(crate) enum Item {
     History(Box<Outline>),
     Events(Box<EventRun>),
     KeyQuota(CollectionQuota),
+    PlacedEvents(Box<EventRun>, PlacedEntries),
 }
 
 impl Item {
@@ -202,7 +205,11 @@ impl Item {
 
 /// The encoded size of a decision's list of partitions, which only a commit has.
 fn decision_bytes(decision: &Decision) -> usize {
-    if let Decision::Committed(participants) = decision { PARTITION_ID_BYTES * participants.len() } else { 0 }
+    match decision {
+        Decision::Committed(Participants::Unplaced(ids)) => PARTITION_ID_BYTES * ids.len(),
+        Decision::Committed(Participants::Placed(places)) => places.size_bytes(),
+        Decision::Aborted => 0,
+    }
 }
 
 /// An upper bound of the encoded size of a change.
@@ -237,6 +244,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         Item::SpentNames(spent) => spent.size_bytes(),
         Item::History(outline) => outline.size_bytes(),
         Item::Events(run) => run.size_bytes(),
+        Item::PlacedEvents(run, placed) => run.size_bytes() + placed.size_bytes(),
         Item::Session { .. }
         | Item::Commit { .. }
         | Item::Ttl { .. }

@@ -92,7 +92,7 @@ pub(crate) fn prepare(seq: u64, name: &str, access: Access) -> Action {
 }
 
 pub(crate) fn conclude(tx: Option<TxId>, ticket: Option<CommitTicket>, name: &str, access: Access) -> Action {
-    let participants = vec![ring::PartitionId(8)];
+    let participants = vec![ring::PartitionId(8)].into();
     Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses: accesses(name, access) }))
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn conclude_once(
     access: Access,
     collection: Option<CollectionPart>,
 ) -> Action {
-    let (participants, accesses) = (vec![ring::PartitionId(8)], accesses(name, access));
+    let (participants, accesses) = (vec![ring::PartitionId(8)].into(), accesses(name, access));
     Action::ConcludeOnce(Box::new(OnceConclusion { ticket, tx: None, participants, accesses, collection }))
 }
 

@@ -26,12 +26,14 @@ pub mod commit_id;
 pub(crate) mod commit_ids;
 pub mod joint;
 pub mod once;
+pub mod places;
 pub(crate) mod state;
 
 use crate::key::Key;
 use crate::record::{Index, RecordRef};
 use crate::value::Value;
 use core::fmt;
+use places::Participants;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
@@ -166,7 +168,7 @@ impl Intent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
     /// It is committed. These are its participants.
-    Committed(Vec<PartitionId>),
+    Committed(Participants),
     /// It is aborted.
     Aborted,
 }

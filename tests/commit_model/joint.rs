@@ -205,7 +205,7 @@ impl World {
             Stage::Prepare if !self.records[1].has_no_locks() => return false,
             Stage::Prepare => (1, execute(Action::Prepare { tx, accesses: Box::new(self.accesses(amount)) })),
             Stage::Conclude => {
-                let (participants, accesses) = (Vec::new(), self.accesses(-amount));
+                let (participants, accesses) = (Vec::new().into(), self.accesses(-amount));
                 let conclusion =
                     OnceConclusion { ticket, tx: Some(tx), participants, accesses, collection: None };
                 (0, execute(Action::ConcludeOnce(Box::new(conclusion))))

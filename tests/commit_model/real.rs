@@ -82,6 +82,7 @@ pub(crate) fn answer(result: CommandResult) -> Answer {
         CommandResult::Evaluated(_)
         | CommandResult::Concluded(_)
         | CommandResult::Joint(_)
+        | CommandResult::EvaluatedAt(..)
         | CommandResult::Refused { .. }
         | CommandResult::Locked(_)
         | CommandResult::NameSpent { .. } => panic!("the model has no answer for {result:?}"),
@@ -166,7 +167,7 @@ impl RealPartition {
             Entry::OtherTransaction => {
                 let empty = Conclusion {
                     tx: None,
-                    participants: Vec::new(),
+                    participants: Vec::new().into(),
                     ticket: None,
                     accesses: accesses(Vec::new()),
                 };
@@ -238,7 +239,7 @@ impl RealPartition {
     }
 
     fn conclusion(&self, ticket: Ticket, need: Need, tx: Option<TxId>) -> Action {
-        let (accesses, participants) = (self.accesses(ticket.id, need), vec![PartitionId(0)]);
+        let (accesses, participants) = (self.accesses(ticket.id, need), vec![PartitionId(0)].into());
         if ticket.call == Call::Execute {
             let ticket = Some(CommitTicket { id: commit_id(ticket.id), read: None, is_repeated: false });
             return Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses }));

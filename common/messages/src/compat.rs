@@ -41,6 +41,8 @@ pub enum Capability {
     SharedLogs,
     /// A transaction within one shared log is one entry.
     JointEntries,
+    /// The events of a transaction record its places, from which a watch assembles whole transactions.
+    WholeTransactions,
 }
 
 /// What a capability depends on.
@@ -63,7 +65,8 @@ impl Capability {
             | Self::HiddenMachines
             | Self::JointEntries
             | Self::NoBuiltInToken
-            | Self::SharedLogs => Need::Level(Level::L8),
+            | Self::SharedLogs
+            | Self::WholeTransactions => Need::Level(Level::L8),
         }
     }
 

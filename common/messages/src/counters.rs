@@ -213,6 +213,8 @@ impl MessageKind {
             | Message::AttemptReply { .. } => MessageKind::Operation,
             Message::ChangePoll(_)
             | Message::ChangePollReply(_)
+            | Message::TransactionPoll(..)
+            | Message::TransactionPollReply(..)
             | Message::HistoryPoll(_)
             | Message::HistoryPollReply(_) => MessageKind::Operation,
             Message::SnapshotRequest { .. }

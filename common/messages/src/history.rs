@@ -24,6 +24,8 @@ pub enum HistoryRead {
     Summary(PartitionId),
     /// The events of a plain key.
     Key(KeyEventsQuery),
+    /// The end of this partition's log. Needs protocol 10.
+    End(PartitionId),
 }
 
 /// Searches the history of a key's partition from new to old.
@@ -53,6 +55,8 @@ pub enum HistoryAnswer {
     },
     /// To [`HistoryRead::Key`]. It has the key's partition, and the events unless no rule covers the key.
     Key(PartitionId, Option<KeyEvents>),
+    /// To [`HistoryRead::End`]: the last decided entry.
+    End(Index),
 }
 
 /// Some events of one key.
@@ -128,7 +132,7 @@ impl HistoryOp {
     /// The size of its keys.
     pub fn size_bytes(&self) -> usize {
         match self {
-            HistoryOp::Read(HistoryRead::Summary(_)) => 0,
+            HistoryOp::Read(HistoryRead::Summary(_) | HistoryRead::End(_)) => 0,
             HistoryOp::Read(HistoryRead::Key(query)) => query.key.as_bytes().len(),
             HistoryOp::Trim(trim) => trim.size_bytes(),
         }
@@ -142,7 +146,7 @@ impl HistoryAnswer {
             HistoryAnswer::Summary { rules, .. } => {
                 rules.iter().map(|usage| 48 + usage.rule.size_bytes()).sum()
             }
-            HistoryAnswer::Key(_, None) => 0,
+            HistoryAnswer::Key(_, None) | HistoryAnswer::End(_) => 0,
             HistoryAnswer::Key(_, Some(found)) => {
                 found.rule.size_bytes()
                     + found.events.iter().map(|(event, _)| event.size_bytes()).sum::<usize>()

@@ -10,9 +10,9 @@ use core::time::Duration;
 use paxos::Index;
 use ring::{PartitionId, RingId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use store::history::{Cause, Loss, Scope};
+use store::history::{Cause, Loss, PlacedEntries, PlacedEntry, Scope};
 use store::{Key, Value};
 
 /// The cursor of a watch that starts now.
@@ -27,6 +27,71 @@ pub enum WatchSource {
     Latest,
     /// The history of the rule that covers this prefix.
     History(Scope, Key),
+    /// The same for plain keys, with the places and watermarks from which whole transactions are assembled.
+    Transactions(Key),
+}
+
+impl WatchSource {
+    /// The scope of its rule, and a prefix that the rule covers.
+    pub fn rule(&self) -> Option<(Scope, &Key)> {
+        match self {
+            WatchSource::Latest => None,
+            WatchSource::History(scope, prefix) => Some((*scope, prefix)),
+            WatchSource::Transactions(prefix) => Some((Scope::Keys, prefix)),
+        }
+    }
+}
+
+/// What a watch of whole transactions needs next.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The most events to read in a partition in which the watch is behind, if that is not [`Demand::EVENTS_DEFAULT`]. With
+    /// 0, the position stays where it is.
+    pub events_max: BTreeMap<PartitionId, u32>,
+    /// The reply comes without events too, once one of these is met.
+    pub awaited: BTreeMap<PartitionId, Awaited>,
+}
+
+impl Demand {
+    /// It is small, because a transaction can be delivered only when all its partitions are read equally far.
+    pub const EVENTS_DEFAULT: u32 = 8;
+
+    /// The most events to read in this partition.
+    pub fn events_max(&self, partition: PartitionId) -> u32 {
+        self.events_max.get(&partition).copied().unwrap_or(Demand::EVENTS_DEFAULT)
+    }
+}
+
+/// What a watch waits for in one partition. Either of the two is worth a reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Awaited {
+    /// That its position reaches this index.
+    pub read: Option<Index>,
+    /// That the watermark reaches this index.
+    pub unlocked: Option<Index>,
+}
+
+impl Awaited {
+    /// Whether it is met at a position with this watermark.
+    pub fn is_met(self, index: Index, watermark: Index) -> bool {
+        self.read.is_some_and(|read| (read..CURSOR_UNLISTED).contains(&index))
+            || self.unlocked.is_some_and(|unlocked| watermark >= unlocked)
+    }
+
+    /// What is met as soon as either of the two is.
+    pub fn or(self, other: Awaited) -> Awaited {
+        let earlier = |a: Option<Index>, b: Option<Index>| a.into_iter().chain(b).min();
+        Awaited { read: earlier(self.read, other.read), unlocked: earlier(self.unlocked, other.unlocked) }
+    }
+}
+
+/// What the position of a watch of whole transactions has besides a [`WatchPosition`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assembly {
+    /// The entries after the position whose events were delivered.
+    pub ahead: BTreeSet<(PartitionId, Index)>,
+    /// Whether a copy with the delivered events is consistent.
+    pub is_consistent: bool,
 }
 
 /// One of some equal parts of the partitions.
@@ -128,6 +193,8 @@ pub struct KeyWatch {
     pub position: Option<WatchPosition>,
     /// Asks only which partitions are unreachable. A probe has no position, and the position in its reply has no meaning.
     pub is_probe: bool,
+    /// Only [`WatchSource::Transactions`] takes this into account.
+    pub demand: Demand,
 }
 
 impl KeyWatch {
@@ -140,6 +207,7 @@ impl KeyWatch {
             events_max: usize::MAX,
             position: None,
             is_probe: false,
+            demand: Demand::default(),
         }
     }
 }
@@ -155,6 +223,8 @@ pub struct KeyChanges {
     pub unreachable: Vec<PartitionId>,
     /// A lower bound for the age of the oldest change after the position. Only a history has it.
     pub lag: Duration,
+    /// For [`WatchSource::Transactions`], a lower bound of each partition's watermark at the position. Otherwise empty.
+    pub watermarks: Vec<Index>,
 }
 
 /// A change, or a listed value.
@@ -174,18 +244,23 @@ pub struct WatchEvent {
     pub value: Option<Value>,
     /// The TTL of a plain key that has changed.
     pub ttl_ms: Option<u64>,
+    /// What its entry records about its transaction. Only a [`TransactionReply`] carries it.
+    #[serde(skip)]
+    pub placed: Option<Arc<PlacedEntry>>,
 }
 
 impl WatchEvent {
     /// An event without a value.
     pub fn new(index: Index, kind: EventKind, name: Key, version: Index) -> WatchEvent {
-        WatchEvent { index, kind, name, item: None, version, value: None, ttl_ms: None }
+        WatchEvent { index, kind, name, item: None, version, value: None, ttl_ms: None, placed: None }
     }
 
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         let item_bytes = self.item.as_ref().map_or(0, |key| key.as_bytes().len());
-        48 + self.name.as_bytes().len() + item_bytes + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
+        let value_bytes = self.value.as_ref().map_or(0, |v| v.as_bytes().len());
+        let placed_bytes = self.placed.as_deref().map_or(0, PlacedEntry::bytes_per_event);
+        48 + self.name.as_bytes().len() + item_bytes + value_bytes + placed_bytes
     }
 }
 
@@ -337,6 +412,67 @@ pub struct WatchReport {
     pub lag_ms: u64,
     /// Why the leader cannot continue.
     pub loss: Option<PositionLoss>,
+    /// A lower bound of the watermark at `up_to`. Only a [`TransactionReply`] carries it.
+    #[serde(skip)]
+    pub watermark: Index,
+}
+
+/// A [`HistoryPoll`] of [`WatchSource::Transactions`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionPoll {
+    /// The partitions, the prefixes and the rule.
+    pub poll: HistoryPoll,
+    /// The report of such a partition ends with the entry that reaches this number of events.
+    pub events_max: Vec<(PartitionId, u32)>,
+    /// What ends the wait besides an event.
+    pub awaited: Vec<(PartitionId, Awaited)>,
+}
+
+impl TransactionPoll {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        self.poll.size_bytes() + 4 * self.events_max.len() + 12 * self.awaited.len()
+    }
+}
+
+/// The reply to a [`TransactionPoll`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionReply {
+    /// The reports, without what their encoding lacks.
+    pub reply: WatchReply,
+    /// For each report, its watermark and what its events record about their transactions.
+    pub notes: Vec<(Index, PlacedEntries)>,
+}
+
+impl TransactionReply {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        self.reply.size_bytes() + self.notes.iter().map(|(_, placed)| 6 + placed.size_bytes()).sum::<usize>()
+    }
+}
+
+impl From<WatchReply> for TransactionReply {
+    fn from(mut reply: WatchReply) -> TransactionReply {
+        let note = |report: &mut WatchReport| {
+            let mut placed = PlacedEntries::default();
+            for event in &mut report.events {
+                placed.note(event.index, event.placed.take().as_ref());
+            }
+            (core::mem::take(&mut report.watermark), placed)
+        };
+        let notes = reply.reports.iter_mut().map(note).collect();
+        TransactionReply { reply, notes }
+    }
+}
+
+impl From<TransactionReply> for WatchReply {
+    fn from(TransactionReply { mut reply, notes }: TransactionReply) -> WatchReply {
+        for (report, (watermark, placed)) in reply.reports.iter_mut().zip(notes) {
+            report.watermark = watermark;
+            report.events.iter_mut().for_each(|event| event.placed = placed.get(event.index));
+        }
+        reply
+    }
 }
 
 impl HistoryPoll {
@@ -364,7 +500,17 @@ impl From<ChangePollReply> for WatchReply {
             changes.sort_by_key(|(index, _)| *index);
             let event = |(index, key)| WatchEvent::new(index, EventKind::Named, key, 0);
             let events = changes.into_iter().map(event).collect();
-            WatchReport { partition, is_leader, after, up_to, events, progress: None, lag_ms: 0, loss: None }
+            WatchReport {
+                partition,
+                is_leader,
+                after,
+                up_to,
+                events,
+                progress: None,
+                lag_ms: 0,
+                loss: None,
+                watermark: 0,
+            }
         };
         let reports = reply.reports.into_iter().map(report).collect();
         WatchReply { id: reply.id, reports, is_complete: reply.is_complete }

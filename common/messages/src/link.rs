@@ -63,6 +63,7 @@ impl Lane {
             | Message::StaleReadReply { .. }
             | Message::ChangePollReply(_)
             | Message::HistoryPollReply(_)
+            | Message::TransactionPollReply(..)
             | Message::SweepReply(_)
             | Message::ScanReply(..)
             | Message::Cut(_) => Lane::Replies(size_bytes.next_power_of_two().ilog2()),
@@ -94,6 +95,7 @@ impl Lane {
             | Message::FreshnessMatch { .. }
             | Message::ChangePoll(_)
             | Message::HistoryPoll(_)
+            | Message::TransactionPoll(..)
             | Message::Sweep(_)
             | Message::Scan(..)
             | Message::LeaderHint { .. }

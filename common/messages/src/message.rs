@@ -7,7 +7,7 @@
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply`, `FreshnessDigest`, `FreshnessMatch` |
-//! | watches over many partitions | `ChangePoll`, `ChangePollReply`, `HistoryPoll`, `HistoryPollReply` |
+//! | watches over many partitions | `ChangePoll`, `ChangePollReply`, `HistoryPoll`, `HistoryPollReply`, `TransactionPoll`, `TransactionPollReply` |
 //! | listings, finds and snapshots for clients | `Scan`, `ScanReply`, `Sweep`, `SweepReply`, `Cut` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
@@ -27,7 +27,9 @@ use crate::compat::Level;
 use crate::cut::CutMessage;
 use crate::greeting::Greeting;
 use crate::history::{HistoryAnswer, HistoryOp};
-use crate::key_watch::{ChangePoll, ChangePollReply, HistoryPoll, WatchReply};
+use crate::key_watch::{
+    ChangePoll, ChangePollReply, HistoryPoll, TransactionPoll, TransactionReply, WatchReply,
+};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::options::Options;
 use crate::previous_scans::{FindPage, FindQuery, SweepReply, SweepRequest};
@@ -45,6 +47,7 @@ use ring::{ChordMessage, NodeId, NodeRef, PartitionId, Position, Profile, RingId
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use store::transaction::commit_id::ReadPoint;
+use store::transaction::places::Places;
 use store::{
     Action, Command, CommandResult, CommitId, Key, SessionName, SessionSeq, SnapshotChunk, StoreError, TxId,
     TxStatus, Value,
@@ -146,6 +149,8 @@ pub enum PartitionOp {
     QueryOrChecksum(Key, Query),
     /// Read a scan of this partition, or of a collection in it. Needs protocol 10.
     Scan(Options<()>, Box<Scan>),
+    /// `FinishTx` for a committed transaction with places. Needs feature level 8.
+    FinishPlaced(Options<()>, TxId, Places),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -230,6 +235,8 @@ pub enum AttemptResult {
     Checksum(ResultChecksum),
     /// To [`PartitionOp::Scan`].
     Scanned(Options<()>, Box<Result<ScanPage, StoreError>>),
+    /// To [`PartitionOp::TxStatus`]: the transaction has committed, with these places.
+    CommittedAt(Options<()>, Places),
 }
 
 /// Identifies the result of a read, so that a member can take it from its own replica.
@@ -578,6 +585,10 @@ pub enum Message {
         /// The content.
         body: Box<SharedLogMessage>,
     },
+    /// A `HistoryPoll` for watches of whole transactions.
+    TransactionPoll(Options<()>, Box<TransactionPoll>),
+    /// Replies to a `TransactionPoll`.
+    TransactionPollReply(Options<()>, Box<TransactionReply>),
 }
 
 impl From<VerifyMessage> for Message {

@@ -18,6 +18,7 @@ use messages::scan::Scan;
 use messages::tx::Turn;
 use ring::{NodeRef, PartitionId, Time};
 use store::transaction::joint::JointTicket;
+use store::transaction::places::Places;
 use store::{Action, CommitId, Key, SessionSeq, TxId};
 
 /// The recipient of an operation's result.
@@ -93,6 +94,8 @@ pub(crate) enum GatewayOp {
         commits: bool,
         /// Whether the leader may delay it, to replicate it together with its next entry.
         is_deferrable: bool,
+        /// The places of a committed transaction, if it has them.
+        places: Option<Places>,
     },
     OpenSession(Opening),
     /// Apply an action at most once.

@@ -48,18 +48,22 @@ use core::time::Duration;
 use messages::Message;
 use messages::api::{Failure, Reply, RequestId};
 use messages::key_watch::{
-    CURSOR_NOW, ChangePoll, EventKind, HistoryPoll, KeyChanges, PositionLoss, WatchEvent, WatchReply,
-    WatchReport, WatchSource, has_prefix,
+    Awaited, CURSOR_NOW, ChangePoll, EventKind, HistoryPoll, KeyChanges, PositionLoss, TransactionPoll,
+    WatchEvent, WatchReply, WatchReport, WatchSource, has_prefix,
 };
+use messages::options::Options;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use store::history::Scope;
 
 /// The longest pause between two shared polls of a node, in which its changes add up.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(5);
 /// After a reply from a history, the next shared poll waits this long for each event but the first. Frequent changes are thus
 /// batched, and a single one causes no pause.
 const EVENT_PAUSE: Duration = Duration::from_micros(500);
+/// What a request awaits usually comes with an event within this time. Only then is a long poll replaced in order to name it.
+const AWAIT_DELAY: Duration = Duration::from_millis(2);
 /// The pause after a read that has not moved its request's position.
 const READ_PAUSE: Duration = Duration::from_millis(50);
 /// The interval in which lost nodes, and overdue polls and requests, are noticed.
@@ -92,6 +96,8 @@ struct SentPoll {
     waits: bool,
     /// Whether the leaders, the prefixes or a shared position have changed since, so that a long poll has to be replaced.
     is_outdated: bool,
+    /// What it has named as awaited.
+    awaited: BTreeMap<PartitionId, Awaited>,
     sent_at: Time,
     overdue_at: Time,
 }
@@ -136,6 +142,8 @@ pub(super) struct Feed {
     requests: BTreeMap<u64, Waiting>,
     /// The numbers of the requests that are behind in some partition, and so send polls of their own.
     readers: BTreeSet<u64>,
+    /// The numbers of the requests that await something besides events.
+    awaiting: BTreeSet<u64>,
     /// The prefixes that polls name, and an index from a key to the requests that want it.
     interests: Interests,
 
@@ -149,6 +157,8 @@ pub(super) struct Feed {
     next_round: Option<Time>,
     /// When `check` runs next. It is `None` while the feed *rests*: it has had no request for a while, and polls no node.
     next_check: Option<Time>,
+    /// When `name_awaited` runs next.
+    next_naming: Option<Time>,
     /// When a request last arrived or ended.
     last_request: Time,
     /// When unused prefixes were last dropped.
@@ -168,11 +178,13 @@ impl Feed {
             source,
             requests: BTreeMap::new(),
             readers: BTreeSet::new(),
+            awaiting: BTreeSet::new(),
             interests: Interests::default(),
             lanes: Lanes::default(),
             links: BTreeMap::new(),
             next_round: None,
             next_check: None,
+            next_naming: None,
             last_request: Time::default(),
             interests_checked: Time::default(),
             rounds: 0,
@@ -222,6 +234,11 @@ impl Feed {
         }
         // Fills `request.behind` with the partitions in which the request is not at the shared position.
         request.find_behind(&self.lanes.overview().position);
+        request.demand.awaited.retain(|partition, _| request.share.contains(&partition.index()));
+        if !request.demand.awaited.is_empty() {
+            self.awaiting.insert(number);
+            self.next_naming.get_or_insert(ctx.now + AWAIT_DELAY);
+        }
         self.requests.insert(number, request);
         (self.last_request, self.next_round) = (ctx.now, Some(ctx.now));
         self.catch_up_or_reply(ctx, number);
@@ -245,6 +262,7 @@ impl Feed {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if request.goal == Goal::Changes {
             catch_up(request, &self.lanes);
+            request.has_news = request.has_news || request.has_awaited(&self.lanes);
         }
         if request.is_ready() {
             self.reply(ctx, number);
@@ -258,6 +276,7 @@ impl Feed {
     fn remove(&mut self, now: Time, number: u64) -> Option<Waiting> {
         let request = self.requests.remove(&number)?;
         self.readers.remove(&number);
+        self.awaiting.remove(&number);
         self.interests.remove(number, &request.prefixes, now);
         self.last_request = now;
         Some(request)
@@ -290,12 +309,17 @@ impl Feed {
         let unreachable = overview.unreachable_in(&request.share);
         // The lag is a lower bound of the age of the oldest change that the watcher has yet to get.
         let lag = request.lag.max(overview.lag_in(&request.share));
+        let is_for_transactions = matches!(self.source, WatchSource::Transactions(_));
+        let watermarks = if is_for_transactions { request.all_watermarks(&self.lanes) } else { Vec::new() };
         let Waiting { id, events, position, .. } = request;
-        ctx.reply(id, Reply::KeyChanges(Box::new(KeyChanges { events, position, unreachable, lag })));
+        ctx.reply(
+            id,
+            Reply::KeyChanges(Box::new(KeyChanges { events, position, unreachable, lag, watermarks })),
+        );
     }
 
     pub(super) fn next_timeout(&self) -> Option<Time> {
-        self.next_round.into_iter().chain(self.next_check).min()
+        self.next_round.into_iter().chain(self.next_check).chain(self.next_naming).min()
     }
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
@@ -304,6 +328,9 @@ impl Feed {
         }
         if self.next_check.is_some_and(|at| at <= ctx.now) {
             self.check(ctx);
+        }
+        if self.next_naming.take_if(|at| *at <= ctx.now).is_some() {
+            self.name_awaited(ctx.now);
         }
         self.next_round = None;
         if core::mem::take(&mut self.has_new_request) || !self.requests.is_empty() {
@@ -400,6 +427,45 @@ impl Feed {
             .values_mut()
             .filter_map(|link| link.sent.as_mut())
             .for_each(|sent| sent.is_outdated = true);
+    }
+
+    /// What the requests await in the partitions that a node leads, unless the shared position has it.
+    fn awaited_at(&self, node: NodeId) -> BTreeMap<PartitionId, Awaited> {
+        let mut all = BTreeMap::<PartitionId, Awaited>::new();
+        let requests = self.awaiting.iter().filter_map(|number| self.requests.get(number));
+        for (partition, awaited) in requests.flat_map(|request| &request.demand.awaited) {
+            let lane = &self.lanes[*partition];
+            let read = awaited.read.filter(|index| lane.reached < *index);
+            let unmet = Awaited { read, unlocked: awaited.unlocked.filter(|index| lane.watermark < *index) };
+            if lane.leader == Some(node) && unmet != Awaited::default() {
+                let merged = all.entry(*partition).or_default();
+                *merged = merged.or(unmet);
+            }
+        }
+        all
+    }
+
+    /// Has the long polls replaced that would miss what a request awaits. A recent one is left for the next time, because a
+    /// busy node answers it soon, and every new poll names what is awaited.
+    fn name_awaited(&mut self, now: Time) {
+        if self.awaiting.is_empty() {
+            return;
+        }
+        for node in Vec::from_iter(self.links.keys().copied()) {
+            let awaited = self.awaited_at(node);
+            let Some(sent) = self.links.get_mut(&node).and_then(|link| link.sent.as_mut()) else { continue };
+            let is_named = |(partition, awaited): (&PartitionId, &Awaited)| {
+                sent.awaited.get(partition).is_some_and(|named| named.or(*awaited) == *named)
+            };
+            if awaited.iter().all(is_named) {
+                continue;
+            }
+            if now.since(sent.sent_at) >= POLL_PAUSE_MAX {
+                sent.is_outdated = true;
+            } else {
+                self.next_naming = Some(now + AWAIT_DELAY);
+            }
+        }
     }
 
     /// Runs one round.
@@ -543,7 +609,8 @@ impl Feed {
             // Its reply waits for all its reads, so it starts no further one once it has something to reply.
             return None;
         } else {
-            (request.behind.iter().filter(is_led).map(cursor).collect(), Vec::new())
+            let unheld = request.behind.iter().filter(is_led).filter(|p| !request.is_held_in(**p));
+            (unheld.map(cursor).collect(), Vec::new())
         };
         let is_needed = !led.is_empty() || !sought.is_empty();
         is_needed.then(|| ChangePoll { id: 0, prefixes: request.prefixes.clone(), led, sought, waits: false })
@@ -562,6 +629,17 @@ impl Feed {
         let wait = if poll.waits { ctx.config.watch_poll_timeout } else { Duration::ZERO };
         let progress =
             if let Purpose::Read(read) = &purpose { read.progress.clone() } else { BTreeMap::new() };
+        let (mut limits, mut awaited) = (Vec::new(), BTreeMap::new());
+        match (&self.source, &purpose) {
+            (WatchSource::Transactions(_), Purpose::Read(read)) => {
+                if let Some(request) = self.requests.get(&read.request) {
+                    limits.extend(read.cursors.keys().map(|p| (*p, request.demand.events_max(*p))));
+                }
+            }
+            (WatchSource::Transactions(_), Purpose::Shared { .. }) => awaited = self.awaited_at(node.id),
+            (WatchSource::Latest | WatchSource::History(..), _) | (_, Purpose::Start) => {}
+        }
+        let named = awaited.iter().map(|(partition, awaited)| (*partition, *awaited)).collect();
         let link = self.links.entry(node.id).or_default();
         // After a request's own poll, the node's next poll has to be a shared one (invariant 3).
         link.is_shared_answered &= matches!(purpose, Purpose::Shared { .. });
@@ -571,14 +649,20 @@ impl Feed {
             led: poll.led.iter().map(|(partition, _)| *partition).collect(),
             waits: poll.waits,
             is_outdated: false,
+            awaited,
             sent_at: ctx.now,
             overdue_at: ctx.now + wait + ctx.timeout(Timing::Reply),
         });
+        let events_max = u32::try_from(events_max).unwrap_or(u32::MAX);
         let message = match self.source.clone() {
             WatchSource::Latest => Message::ChangePoll(Box::new(poll)),
             WatchSource::History(scope, rule) => {
-                let events_max = u32::try_from(events_max).unwrap_or(u32::MAX);
                 Message::HistoryPoll(Box::new(HistoryPoll { poll, scope, rule, progress, events_max }))
+            }
+            WatchSource::Transactions(rule) => {
+                let poll = HistoryPoll { poll, scope: Scope::Keys, rule, progress, events_max };
+                let poll = TransactionPoll { poll, events_max: limits, awaited: named };
+                Message::TransactionPoll(Options(()), Box::new(poll))
             }
         };
         ctx.send(node, message);
@@ -618,6 +702,7 @@ impl Feed {
         self.update_leaders(ctx, from, &sent.led, &reply.reports);
         // The requests to look at again: those that get events or fall behind, and all that may now catch up.
         let mut touched = self.readers.clone();
+        touched.extend(&self.awaiting);
         // Invariant 1: reports that may lack the events of a newer request must not move the shared position.
         if !lacks_prefixes {
             for report in reply.reports {
@@ -739,6 +824,7 @@ impl Feed {
             // The partition has no shared position yet, and only its leader can give one.
             if report.is_leader && report.loss.is_none() {
                 self.lanes[partition].restart_at(report.up_to);
+                self.lanes[partition].watermark = report.watermark;
             }
             return;
         }
@@ -749,6 +835,9 @@ impl Feed {
                 self.jump(partition, touched);
             }
             return;
+        }
+        if report.watermark > self.lanes[partition].watermark {
+            self.lanes[partition].watermark = report.watermark;
         }
         if report.up_to <= reached {
             // The report has nothing beyond the shared position.
@@ -813,7 +902,7 @@ fn catch_up(request: &mut Waiting, lanes: &Lanes) {
 /// it has done so.
 fn take_kept_events(request: &mut Waiting, lanes: &Lanes, partition: PartitionId) -> bool {
     // The kept events cannot finish a listing.
-    if request.position.progress.contains_key(&partition) {
+    if request.position.progress.contains_key(&partition) || request.is_held_in(partition) {
         return false;
     }
     let index = request.position.indexes[partition.index()];

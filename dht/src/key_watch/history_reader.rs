@@ -76,6 +76,8 @@ pub(super) struct HistoryReader<'a> {
     pub(super) queue: &'a Queue,
     /// The watched prefixes. They are sorted, and none begins with another.
     pub(super) prefixes: &'a [Key],
+    /// Whether the events are to have the places of their transactions.
+    pub(super) wants_places: bool,
     /// The position: the last entry that has been read completely.
     pub(super) index: &'a mut Index,
     pub(super) progress: &'a mut Progress,
@@ -195,12 +197,21 @@ impl HistoryReader<'_> {
 
     /// Adds the event for a change, or begins the collection whose keys supply the events.
     fn report_change(&mut self, change: &Event) {
-        let Event { index, key, version, value, ttl_ms, cause } = change.clone();
+        let Event { index, version, ttl_ms, cause, .. } = *change;
+        let (key, value) = (change.key.clone(), change.value.clone());
         match cause {
             Cause::Write | Cause::TtlChange | Cause::Expiry | Cause::Transaction(_) => {
+                let placed = if self.wants_places { change.placed.clone() } else { None };
+                // An event counts only its share of the places, but a reply has all of them for any one event.
+                if let Some(placed) = &placed
+                    && self.events.last().is_none_or(|last| last.index != index)
+                {
+                    self.budget.spend(placed.size_bytes() - placed.bytes_per_event());
+                }
                 self.push(WatchEvent {
                     value,
                     ttl_ms,
+                    placed,
                     ..WatchEvent::new(index, EventKind::Applied(cause), key, version)
                 });
             }

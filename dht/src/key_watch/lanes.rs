@@ -39,6 +39,8 @@ pub(super) struct Lane {
     pub(super) lag_ms: u64,
     /// The shared position. Until a leader has given one, it is [`CURSOR_NOW`], the placeholder for "from now on".
     pub(super) reached: Index,
+    /// A lower bound of the watermark at the shared position. Only a feed of whole transactions has it.
+    pub(super) watermark: Index,
     /// `recent` has all events after this entry (invariant 1).
     kept_after: Index,
     /// The latest events, oldest first.
@@ -49,6 +51,11 @@ impl Lane {
     /// Moves the shared position without any events.
     pub(super) fn restart_at(&mut self, index: Index) {
         (self.reached, self.kept_after, self.recent) = (index, index, VecDeque::new());
+    }
+
+    /// A lower bound of the watermark at this index.
+    pub(super) fn watermark_at(&self, index: Index) -> Index {
+        if self.reached <= index { self.watermark } else { 0 }
     }
 
     /// The events after the log index `index` up to the shared position, if the lane still has all of them.
@@ -126,6 +133,7 @@ impl Lanes {
                 is_unreachable: self.all.get(partition.index()).is_some_and(|old| old.is_unreachable),
                 lag_ms: 0,
                 reached: CURSOR_NOW,
+                watermark: 0,
                 kept_after: CURSOR_NOW,
                 recent: VecDeque::new(),
             }
@@ -144,6 +152,11 @@ impl Lanes {
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PartitionId, &mut Lane)> {
         self.overview = None;
         (0..).map(PartitionId).zip(&mut self.all)
+    }
+
+    /// The watermarks that hold at a watcher's position, which are those of the lanes that it has reached.
+    pub(super) fn watermarks_at(&self, indexes: &[Index]) -> Vec<Index> {
+        self.all.iter().zip(indexes).map(|(lane, index)| lane.watermark_at(*index)).collect()
     }
 
     pub(super) fn overview(&mut self) -> &Overview {
@@ -224,6 +237,7 @@ mod tests {
             is_unreachable: false,
             lag_ms: 0,
             reached: 5,
+            watermark: 0,
             kept_after: 5,
             recent: VecDeque::new(),
         };

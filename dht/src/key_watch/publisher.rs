@@ -30,9 +30,10 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::Message;
 use messages::key_watch::{
-    CURSOR_NOW, CURSOR_UNLISTED, ChangePoll, EventKind, HistoryPoll, PositionLoss, Progress, WatchEvent,
-    WatchReply, WatchReport, WatchSource, has_prefix,
+    Awaited, CURSOR_NOW, CURSOR_UNLISTED, ChangePoll, EventKind, HistoryPoll, PositionLoss, Progress,
+    TransactionPoll, WatchEvent, WatchReply, WatchReport, WatchSource, has_prefix,
 };
+use messages::options::Options;
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
@@ -67,6 +68,12 @@ struct Cursor {
     lag_ms: u64,
     /// Whether the last look at the replica has produced a report.
     has_news: bool,
+    /// A lower bound of the watermark at `reached`. Only a poll for whole transactions has this and the next two.
+    watermark: Index,
+    /// The most events of its report.
+    events_max: usize,
+    /// What is news besides an event.
+    awaited: Awaited,
 }
 
 #[derive(Debug)]
@@ -118,6 +125,35 @@ impl Publisher {
         let poll = ParkedPoll::new(ctx, gateway, WatchSource::History(scope, rule), poll, progress);
         let events_max = usize::try_from(events_max).unwrap_or(usize::MAX).max(1);
         self.begin(ctx, replicas, ParkedPoll { events_max, ..poll });
+    }
+
+    /// Handles a poll of a rule's history for whole transactions.
+    pub(crate) fn on_transaction_poll(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        gateway: NodeRef,
+        poll: TransactionPoll,
+    ) {
+        let TransactionPoll {
+            poll: HistoryPoll { poll, rule, progress, events_max, .. },
+            events_max: limits,
+            awaited,
+        } = poll;
+        let count = |events: u32| usize::try_from(events).unwrap_or(usize::MAX).max(1);
+        let mut poll = ParkedPoll::new(ctx, gateway, WatchSource::Transactions(rule), poll, progress);
+        poll.events_max = count(events_max);
+        for (partition, events_max) in limits {
+            if let Some(cursor) = poll.cursor_mut(partition) {
+                cursor.events_max = count(events_max);
+            }
+        }
+        for (partition, awaited) in awaited {
+            if let Some(cursor) = poll.cursor_mut(partition) {
+                cursor.awaited = awaited;
+            }
+        }
+        self.begin(ctx, replicas, poll);
     }
 
     /// Answers a poll at once, or parks it. Either way, it replaces the gateway's parked poll of the same source.
@@ -174,6 +210,9 @@ impl ParkedPoll {
             progress: progress.remove(&partition).map(Box::new),
             lag_ms: 0,
             has_news: false,
+            watermark: 0,
+            events_max: usize::MAX,
+            awaited: Awaited::default(),
         };
         let mut cursors: Vec<Cursor> =
             all.map(cursor).filter(|c| ctx.partitions.contains(c.partition)).collect();
@@ -188,6 +227,11 @@ impl ParkedPoll {
             cursors,
             deadline,
         }
+    }
+
+    fn cursor_mut(&mut self, partition: PartitionId) -> Option<&mut Cursor> {
+        let found = self.cursors.binary_search_by_key(&partition, |c| c.partition).ok()?;
+        self.cursors.get_mut(found)
     }
 
     /// The *places* (indexes in `cursors`) to read, in order: those of the partitions in `only`, or all if it is `None`.
@@ -235,7 +279,7 @@ impl ParkedPoll {
     /// Moves the cursor at this place along its partition's log. Returns its report if it has news.
     fn follow_log(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         replicas: &mut Replicas,
         place: usize,
         freshness_interval: Duration,
@@ -246,13 +290,17 @@ impl ParkedPoll {
         let replica =
             replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
         let (mut report, former_progress) = (cursor.empty_report(), cursor.progress.clone());
-        match (replica, &self.source) {
+        match (replica, self.source.rule()) {
             (None, _) => report.is_leader = false,
-            (Some(p), WatchSource::Latest) => cursor.read_change_log(p, &self.prefixes, budget, &mut report),
-            (Some(p), WatchSource::History(scope, rule)) => {
-                let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, freshness_interval };
+            (Some(p), None) => cursor.read_change_log(p, &self.prefixes, budget, &mut report),
+            (Some(p), Some((scope, rule))) => {
+                let places = matches!(self.source, WatchSource::Transactions(_));
+                let wanted = Wanted { scope, rule, prefixes: &self.prefixes, places, freshness_interval };
                 report.is_leader = is_confirmed_leader(ctx, p, freshness_interval);
                 let loss = cursor.read_history(p, &wanted, budget, &mut report).err();
+                if places && loss.is_none() {
+                    cursor.follow_locks(ctx, p);
+                }
                 // A follower may merely be behind, so only a leader reports a loss or a lag (invariant 5).
                 if report.is_leader {
                     report.loss = loss;
@@ -266,7 +314,13 @@ impl ParkedPoll {
             return None;
         }
         let progress = cursor.progress.clone();
-        Some(WatchReport { up_to: cursor.reached, progress, lag_ms: cursor.lag_ms, ..report })
+        Some(WatchReport {
+            up_to: cursor.reached,
+            progress,
+            lag_ms: cursor.lag_ms,
+            watermark: cursor.watermark,
+            ..report
+        })
     }
 
     /// Sends the reports that have news. Cursors that have only passed other keys' changes do not end the wait, but they are
@@ -281,6 +335,9 @@ impl ParkedPoll {
         let message = match self.source {
             WatchSource::Latest => Message::ChangePollReply(Box::new(reply.into())),
             WatchSource::History(..) => Message::HistoryPollReply(Box::new(reply)),
+            WatchSource::Transactions(_) => {
+                Message::TransactionPollReply(Options(()), Box::new(reply.into()))
+            }
         };
         ctx.send(self.gateway, message);
     }
@@ -292,6 +349,8 @@ struct Wanted<'a> {
     scope: Scope,
     rule: &'a Key,
     prefixes: &'a [Key],
+    /// Whether the events are to have the places of their transactions.
+    places: bool,
     /// The interval of the freshness checks.
     freshness_interval: Duration,
 }
@@ -308,6 +367,23 @@ impl Cursor {
             progress: None,
             lag_ms: self.lag_ms,
             loss: None,
+            watermark: self.watermark,
+        }
+    }
+
+    /// Takes the replica's watermark if the cursor is at the end of the log, and has awaited locks resolved.
+    fn follow_locks(&mut self, ctx: &mut Context, p: &mut Partition) {
+        let head = p.log.chosen();
+        // The gateway has the watermark of a log that has not moved.
+        if self.reached != head || (self.reached == self.asked && self.awaited.unlocked.is_none()) {
+            return;
+        }
+        self.watermark = p.records.watermark(head);
+        if let Some(index) = self.awaited.unlocked
+            && self.watermark < index
+            && p.log.is_leader()
+        {
+            p.await_unlock(ctx, index);
         }
     }
 
@@ -323,6 +399,7 @@ impl Cursor {
             || is_leader_mistaken
             || starts_elsewhere
             || has_sought_advance
+            || self.awaited.is_met(self.reached, self.watermark)
     }
 
     /// Advances through the change log as far as the budget allows, and reports each changed key with one of the prefixes once.
@@ -393,17 +470,21 @@ impl Cursor {
             return Ok(());
         }
         let mut progress = self.progress.take().map(|progress| *progress).unwrap_or_default();
+        let withheld_events = budget.events.saturating_sub(self.events_max);
+        budget.events -= withheld_events;
         let read = HistoryReader {
             records: &p.records,
             head,
             queue,
             prefixes: wanted.prefixes,
+            wants_places: wanted.places,
             index: &mut self.reached,
             progress: &mut progress,
             budget,
             events: &mut report.events,
         }
         .read();
+        budget.events += withheld_events;
         self.progress = (!progress.is_empty()).then(|| Box::new(progress));
         read
     }

@@ -16,9 +16,9 @@ use ring::{NodeId, Time};
 use std::collections::BTreeMap;
 use store::history::RULES_MAX;
 
-/// Each rule needs one feed, and `Latest` needs one. The rest is room for watches of rules that this node has not heard of yet,
+/// Each rule needs up to two feeds, and `Latest` needs one. The rest is room for watches of rules that this node has not heard of yet,
 /// or that do not exist.
-const FEEDS_MAX: usize = 2 * RULES_MAX;
+const FEEDS_MAX: usize = 3 * RULES_MAX;
 
 /// The watch requests of one gateway.
 #[derive(Debug, Default)]
@@ -41,8 +41,9 @@ impl Subscriber {
         };
         // Widening the prefix to that of its rule makes all watchers of the rule share a feed. If this node has not heard of
         // the rule yet, the prefix stays as it is, and the leaders look the rule up.
-        if let WatchSource::History(scope, prefix) = &mut watch.source
-            && let Some(rule) = ctx.history_rules.all.iter().find(|rule| rule.covers(*scope, prefix))
+        let rule = watch.source.rule().and_then(|(scope, prefix)| ctx.history_rules.covering(scope, prefix));
+        if let Some(rule) = rule
+            && let WatchSource::History(_, prefix) | WatchSource::Transactions(prefix) = &mut watch.source
         {
             *prefix = rule.prefix.clone();
         }

@@ -18,11 +18,13 @@
 //! one that it has now.
 
 use super::interests::disjoint;
+use super::lanes::Lanes;
 use core::ops::Range;
 use core::time::Duration;
 use messages::RequestId;
 use messages::key_watch::{
-    CURSOR_NOW, CURSOR_UNLISTED, KeyWatch, PositionLoss, Progress, WatchEvent, WatchPosition, WatchReport,
+    CURSOR_NOW, CURSOR_UNLISTED, Demand, KeyWatch, PositionLoss, Progress, WatchEvent, WatchPosition,
+    WatchReport,
 };
 use paxos::Index;
 use ring::{NodeId, PartitionId, RingId, Time};
@@ -64,6 +66,8 @@ pub(super) struct Waiting {
     /// The numbers of the partitions that the watcher follows, which may be only a part of all.
     pub(super) share: Range<usize>,
     pub(super) events_max: usize,
+    /// It counts as behind in the partitions of which this wants no events, and does not read them.
+    pub(super) demand: Demand,
 
     // How far it has come in each partition.
     /// Valid only for the partitions in `behind`. In the others, the feed's position applies, and `complete_position` copies it
@@ -71,6 +75,8 @@ pub(super) struct Waiting {
     pub(super) position: WatchPosition,
     pub(super) behind: BTreeSet<PartitionId>,
     pub(super) doubts: BTreeMap<PartitionId, Doubt>,
+    /// The watermarks that its own reads have brought.
+    watermarks: BTreeMap<PartitionId, Index>,
 
     // Its own reads, for the partitions in which it is behind.
     /// The nodes that have yet to answer one of its reads.
@@ -110,7 +116,9 @@ impl Waiting {
             position: watch.position.unwrap_or_else(start),
             share,
             events_max: watch.events_max.max(1),
+            demand: watch.demand,
             behind: BTreeSet::new(),
+            watermarks: BTreeMap::new(),
             doubts: BTreeMap::new(),
             reading: BTreeSet::new(),
             paused: BTreeMap::new(),
@@ -132,6 +140,8 @@ impl Waiting {
     pub(super) fn find_behind(&mut self, feed_indexes: &[Index]) {
         let WatchPosition { indexes, progress, .. } = &self.position;
         let (share, wants_changes) = (self.share.clone(), self.goal == Goal::Changes);
+        let held = self.demand.events_max.iter().filter(|(_, events_max)| **events_max == 0);
+        self.behind.extend(held.map(|(partition, _)| *partition).filter(|p| share.contains(&p.index())));
         // Most watchers return with the position that they have just got.
         if wants_changes && progress.is_empty() && indexes[share.clone()] == feed_indexes[share.clone()] {
             return;
@@ -163,6 +173,31 @@ impl Waiting {
     pub(super) fn fall_behind(&mut self, partition: PartitionId, index: Index) {
         self.position.indexes[partition.index()] = index;
         self.behind.insert(partition);
+    }
+
+    /// Whether its position in this partition is to stay where it is.
+    pub(super) fn is_held_in(&self, partition: PartitionId) -> bool {
+        self.demand.events_max(partition) == 0
+    }
+
+    /// Whether something that it awaits has happened.
+    pub(super) fn has_awaited(&self, lanes: &Lanes) -> bool {
+        self.demand.awaited.iter().any(|(partition, awaited)| {
+            let lane = &lanes[*partition];
+            let is_behind = self.behind.contains(partition);
+            let index = if is_behind { self.position.indexes[partition.index()] } else { lane.reached };
+            let own = self.watermarks.get(partition).copied().unwrap_or(0);
+            awaited.is_met(index, own.max(lane.watermark_at(index)))
+        })
+    }
+
+    /// The watermarks at its position, once that is complete.
+    pub(super) fn all_watermarks(&self, lanes: &Lanes) -> Vec<Index> {
+        let mut all = lanes.watermarks_at(&self.position.indexes);
+        for (partition, own) in &self.watermarks {
+            all[partition.index()] = all[partition.index()].max(*own);
+        }
+        all
     }
 
     /// Whether the request can be answered before its time is up.
@@ -227,6 +262,9 @@ impl Waiting {
             Some(progress) => self.position.progress.insert(partition, Progress::clone(progress)),
             None => self.position.progress.remove(&partition),
         };
+        if report.watermark > 0 {
+            self.watermarks.insert(partition, report.watermark);
+        }
         self.doubts.remove(&partition);
         Ok(true)
     }

@@ -208,6 +208,15 @@ impl DhtNode {
                     self.publisher.on_history_poll(ctx, &mut self.replicas, from, *poll);
                 }
             }
+            Message::TransactionPoll(_, poll) => {
+                if ctx.ring.is_some() {
+                    self.replicas.on_keys_watched(ctx);
+                    self.publisher.on_transaction_poll(ctx, &mut self.replicas, from, *poll);
+                }
+            }
+            Message::TransactionPollReply(_, reply) => {
+                self.subscriber.on_reply(ctx, from.id, (*reply).into())
+            }
             Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, (*reply).into()),
             Message::HistoryPollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
             Message::Scan(_, request) => {

@@ -17,9 +17,10 @@ use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
-use paxos::EntryPayload;
+use paxos::{EntryPayload, Index};
 use ring::Time;
 use std::collections::BTreeMap;
+use store::transaction::places::Places;
 use store::{Command, Key, TxId, TxStatus};
 
 /// A read of a plain key.
@@ -67,10 +68,10 @@ impl Partition {
 
     /// Whether this leader is about to apply a transaction's writes, which it does only after the commit.
     fn is_committing(&self, tx: TxId) -> bool {
-        let finish = EntryPayload::Apply(Command::FinishTx { tx, commits: true });
+        let is_finish = |payload: &EntryPayload<Command>| matches!(payload, EntryPayload::Apply(command) if command.finished() == Some((tx, true)));
         // The entry that releases the locks is either kept back to travel with the next entry, or proposed and not yet decided.
         self.has_deferred_finish(tx)
-            || self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| entry.command == finish)
+            || self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| is_finish(&entry.command))
     }
 
     /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.
@@ -99,10 +100,27 @@ impl Partition {
         }
     }
 
+    /// Notes that a watch waits for the release of the exclusive locks up to this index. It then counts as a blocked read, so
+    /// that it need not wait for a coordinator that has failed.
+    pub(crate) fn await_unlock(&mut self, ctx: &mut Context, index: Index) {
+        let version = self.records.version_at(index.min(self.log.chosen()));
+        if version > self.pending.awaited_version {
+            self.pending.awaited_version = version;
+            ctx.lock_waits.push(self.id);
+        }
+    }
+
+    /// The transactions that keep a watch waiting, once for each of their locks.
+    pub(super) fn awaited_holders(&self) -> impl Iterator<Item = TxId> {
+        let awaited = self.pending.awaited_version;
+        let locks = (awaited > 0).then(|| self.records.locks()).into_iter().flatten();
+        locks.filter(move |(_, lock)| lock.version <= awaited).map(|(_, lock)| lock.tx)
+    }
+
     /// The transactions that keep a read waiting. The flag says whether one of those reads has reserved its key for an older
     /// transaction, which may then have the blocker aborted.
     pub(crate) fn blockers_of_reads(&self) -> BTreeMap<TxId, bool> {
-        let mut blockers = BTreeMap::new();
+        let mut blockers: BTreeMap<TxId, bool> = self.awaited_holders().map(|tx| (tx, false)).collect();
         for BlockedRead { read, tx, .. } in &self.pending.blocked {
             let is_older = read.started_us.is_some() && read.started_us < self.records.started_us(tx);
             *blockers.entry(*tx).or_default() |= is_older;
@@ -115,7 +133,13 @@ impl Partition {
     /// `checked_at` is when the check began. The status `Aborted` answers no read: the decision partition also reports it for a
     /// commit that it has forgotten, after all partitions had applied it. If this leader was deposed, it may still have the locks
     /// of such a commit. So the reads wait until this partition's log has decided the release.
-    pub(crate) fn on_tx_status(&mut self, ctx: &mut Context, tx: TxId, status: TxStatus, checked_at: Time) {
+    pub(crate) fn on_tx_status(
+        &mut self,
+        ctx: &mut Context,
+        tx: TxId,
+        (status, places): (TxStatus, Option<Places>),
+        checked_at: Time,
+    ) {
         // While the transaction is pending, the old value is correct, but a caller that waits for locks wants the outcome. The
         // status says nothing about a read that arrived after the check began.
         let is_answerable = |blocked: &mut BlockedRead| {
@@ -137,7 +161,12 @@ impl Partition {
         }
         // The outcome is known, so this leader releases the locks without waiting for the transaction's coordinator.
         if status != TxStatus::Pending && self.log.is_leader() {
-            self.finish_tx(ctx, AttemptCaller::internal(ctx.me), tx, status == TxStatus::Committed);
+            let finish = if status == TxStatus::Committed {
+                Command::finish(tx, places)
+            } else {
+                Command::FinishTx { tx, commits: false }
+            };
+            self.finish_tx(ctx, AttemptCaller::internal(ctx.me), finish);
         }
     }
 

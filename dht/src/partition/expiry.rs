@@ -303,7 +303,7 @@ impl Partition {
         }
         match command {
             // A transaction's writes wait in its locks, as *intents*, until this command applies them.
-            Command::FinishTx { tx, commits: true } => {
+            Command::FinishTx { tx, commits: true } | Command::FinishPlaced { tx, .. } => {
                 let locks =
                     self.records.locks().filter(|(_, lock)| lock.tx == *tx && lock.intent.ttl_ms().is_some());
                 locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
@@ -357,6 +357,7 @@ impl Partition {
                 self.track_history(ctx, index, collection);
             }
             Command::FinishTx { .. }
+            | Command::FinishPlaced { .. }
             | Command::Joint(_)
             | Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }

@@ -18,6 +18,7 @@ use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use messages::message::PartitionOp;
 use ring::Time;
+use store::transaction::places::Places;
 use store::{Command, TxId};
 
 /// A finish that is not proposed yet. `caller` is the coordinator's request, which is answered once the entry is applied.
@@ -25,6 +26,7 @@ use store::{Command, TxId};
 pub(super) struct DeferredFinish {
     pub(super) caller: AttemptCaller,
     tx: TxId,
+    places: Option<Places>,
     due: Time,
 }
 
@@ -35,7 +37,7 @@ impl Partition {
         &mut self,
         ctx: &mut Context,
         caller: AttemptCaller,
-        tx: TxId,
+        (tx, places): (TxId, Option<&Places>),
         due: Time,
     ) -> bool {
         // The finish is urgent if its sender says so, if it is traced, or if requests are queued for locks.
@@ -53,7 +55,7 @@ impl Partition {
         if is_awaited || delays_ttl || !is_log_open || self.has_unsent || self.is_finishing(tx) {
             return false;
         }
-        self.pending.finishes.push(DeferredFinish { caller, tx, due });
+        self.pending.finishes.push(DeferredFinish { caller, tx, places: places.cloned(), due });
         // The reads that have waited for this transaction's outcome now know it (invariant 1).
         self.unblock_reads(ctx, tx);
         true
@@ -74,8 +76,8 @@ impl Partition {
         if self.pending.finishes.is_empty() {
             return;
         }
-        for DeferredFinish { caller, tx, .. } in core::mem::take(&mut self.pending.finishes) {
-            self.propose(ctx, caller, Command::FinishTx { tx, commits: true });
+        for DeferredFinish { caller, tx, places, .. } in core::mem::take(&mut self.pending.finishes) {
+            self.propose(ctx, caller, Command::finish(tx, places));
         }
     }
 }

@@ -14,13 +14,14 @@ use super::reads::ReadTarget;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::history::{
     HistoryAnswer, HistoryOp, HistoryRead, KeyEvents, KeyEventsQuery, RuleUsage, SearchEnd,
 };
 use paxos::Index;
 use ring::to_u64;
-use store::Command;
 use store::history::{Event, HistoryStep, Loss, Queue, Scope, Trim};
+use store::{Command, CommandResult};
 
 /// Events may outlive their retention by one part in this many, which makes trims rare. With a retention of 80 s, a trim is due
 /// when the oldest event is 90 s old, and discards all that are older than 80 s.
@@ -114,6 +115,27 @@ impl Partition {
                     .collect(),
             },
             HistoryRead::Key(query) => HistoryAnswer::Key(self.id, self.search_history(ctx, query)),
+            HistoryRead::End(_) => HistoryAnswer::End(self.log.chosen()),
+        }
+    }
+
+    /// Adds a transaction's place to the answer of the entry at `index`, if that is its lock request or its conclusion.
+    pub(super) fn with_place(
+        &self,
+        ctx: &Context,
+        index: Index,
+        command: &Command,
+        answer: CommandResult,
+    ) -> CommandResult {
+        let CommandResult::Evaluated(evaluated) = answer else { return answer };
+        // A repeated entry gets the result of the first. That of a lock request serves as the place too, because it still
+        // precedes the commit.
+        let is_place = evaluated.point.version == self.records.version_at(index)
+            || matches!(command, Command::Execute { action, .. } if action.keeps_locks());
+        if is_place && ctx.ring_has(Capability::WholeTransactions) {
+            CommandResult::EvaluatedAt(evaluated, index)
+        } else {
+            CommandResult::Evaluated(evaluated)
         }
     }
 

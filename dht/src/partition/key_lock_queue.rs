@@ -307,9 +307,12 @@ impl Partition {
         self.pending.proposals.contains(&ProposalKey::FinishTx(tx)) || self.has_deferred_finish(tx)
     }
 
-    /// Whether a write waits in this queue, a read waits for a locked key (`pending.blocked`), or any key is reserved.
+    /// Whether a write waits in this queue, a read or a watch waits for a locked key (`pending.blocked`), or any key is reserved.
     pub(crate) fn has_lock_waits(&self) -> bool {
-        !self.pending.locks.waiting.is_empty() || !self.pending.blocked.is_empty() || self.has_reservations()
+        !self.pending.locks.waiting.is_empty()
+            || !self.pending.blocked.is_empty()
+            || self.has_reservations()
+            || self.awaited_holders().next().is_some()
     }
 
     /// Whether a holder, a claim or an older reservation stands in a request's way. `is_claimed` tests for a claim.
@@ -389,13 +392,13 @@ impl Partition {
         &mut self,
         ctx: &mut Context,
         caller: AttemptCaller,
-        tx: TxId,
-        commits: bool,
+        finish: Command,
     ) -> AttemptEffect {
-        let effect = self.propose(ctx, caller, Command::FinishTx { tx, commits });
+        let finished = finish.finished();
+        let effect = self.propose(ctx, caller, finish);
         if effect == AttemptEffect::Proposed {
             // The transaction's new values are now final, so the reads that waited for its outcome can be answered.
-            if commits {
+            if let Some((tx, true)) = finished {
                 self.unblock_reads(ctx, tx);
             }
             self.grant_locks(ctx);
@@ -497,7 +500,7 @@ impl Partition {
     pub(crate) fn add_claim(&mut self, ctx: &mut Context, number: u64, accesses: Accesses) {
         let action = Action::Conclude(Box::new(Conclusion {
             tx: None,
-            participants: Vec::new(),
+            participants: Vec::new().into(),
             ticket: None,
             accesses,
         }));

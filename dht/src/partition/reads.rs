@@ -251,7 +251,13 @@ impl Partition {
             ReadTarget::ReservedItems(turn) => self.read_in_turn(ctx, caller, TurnRead::Items(turn)),
             ReadTarget::Point(extra_retention) => self.answer_point(ctx, caller, extra_retention),
             ReadTarget::TxStatus(tx) => {
-                caller.respond(ctx, AttemptResult::TxStatus(self.records.tx_status(&tx)));
+                let result = match self.records.participants(&tx).and_then(|all| all.places()) {
+                    Some(places) => {
+                        AttemptResult::CommittedAt(messages::options::Options(()), places.clone())
+                    }
+                    None => AttemptResult::TxStatus(self.records.tx_status(&tx)),
+                };
+                caller.respond(ctx, result);
             }
             ReadTarget::CommitStatus(id) => {
                 let status =

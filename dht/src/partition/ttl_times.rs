@@ -158,6 +158,7 @@ pub(super) fn is_served_while_catching_up(op: &PartitionOp) -> bool {
         PartitionOp::OpenSession(_)
             | PartitionOp::OpenNamedSession(_)
             | PartitionOp::FinishTx(..)
+            | PartitionOp::FinishPlaced(..)
             | PartitionOp::TxStatus(_)
             | PartitionOp::CommitStatus(_)
             | PartitionOp::Backup(_)

@@ -20,6 +20,7 @@ use core::time::Duration;
 use ring::{PartitionId, Time};
 use std::collections::VecDeque;
 use store::TxId;
+use store::transaction::places::Places;
 
 /// A sweep is likely to be followed by another one within this time, for its next page.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
@@ -50,14 +51,14 @@ impl Replicas {
         ctx: &mut Context,
         id: PartitionId,
         caller: AttemptCaller,
-        tx: TxId,
+        finish: (TxId, Option<&Places>),
     ) -> bool {
         let due = ctx.now + delay_max(ctx);
         if ctx.now < self.finishes.no_deferral_until {
             return false;
         }
         let Some(replica) = self.all.get_mut(id) else { return false };
-        let is_deferred = replica.log.is_serving() && replica.defer_finish(ctx, caller, tx, due);
+        let is_deferred = replica.log.is_serving() && replica.defer_finish(ctx, caller, finish, due);
         if is_deferred {
             self.finishes.due.push_back((due, id));
         }

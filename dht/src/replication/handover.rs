@@ -141,7 +141,10 @@ impl Replicas {
         let is_small_write = || {
             matches!(
                 op,
-                PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_) | PartitionOp::FinishTx(..)
+                PartitionOp::OpenSession(_)
+                    | PartitionOp::OpenNamedSession(_)
+                    | PartitionOp::FinishTx(..)
+                    | PartitionOp::FinishPlaced(..)
             ) || matches!(op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX)
         };
         self.handovers.all.contains_key(&id)

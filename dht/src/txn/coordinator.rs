@@ -46,6 +46,7 @@ mod joint;
 mod kind;
 mod locking;
 mod once;
+mod placing;
 mod plan;
 mod reading;
 mod resolving;
@@ -62,6 +63,7 @@ use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
 use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
+use placing::Placing;
 use plan::Participant;
 use resolving::OtherSendings;
 use ring::{PartitionId, Partitions, RingId};
@@ -117,6 +119,8 @@ enum Stage {
     Resolving,
     /// Looking for a key that this commit would have changed. If it is unchanged, no earlier sending was applied.
     Rereading,
+    /// Asking the decision partition for the places of a committed transaction.
+    AskingPlaces,
     /// Releasing the locks, which applies their write intents after a commit.
     Unlocking,
     Done,
@@ -191,6 +195,7 @@ pub(super) struct Coordinator {
     is_joint: bool,
     /// The version that each key gets if it is written.
     versions: BTreeMap<Key, u64>,
+    placing: Placing,
 
     // The outcome, and what else the reply carries.
     is_committed: bool,
@@ -211,6 +216,7 @@ impl Coordinator {
         let mut coordinator = Box::new(Coordinator {
             log: call.request.log.clone(),
             kind: CommitKind::of(&call.request),
+            placing: Placing::of(ctx, &call.request),
             call,
             partitions: ctx.partitions,
             ring: ctx.ring,
@@ -320,7 +326,7 @@ impl Coordinator {
             Stage::Deciding if self.tx.is_none() => TxPhase::Install,
             Stage::Deciding | Stage::Confirming => TxPhase::Decide,
             Stage::Resolving | Stage::Rereading => TxPhase::LookUp,
-            Stage::Aborting | Stage::Unlocking | Stage::Done => return None,
+            Stage::Aborting | Stage::AskingPlaces | Stage::Unlocking | Stage::Done => return None,
         })
     }
 
@@ -345,6 +351,7 @@ impl Coordinator {
         if self.fetch.is_some() {
             return self.on_fetch_result(op_index, result);
         }
+        let result = self.take_place(op_index, result);
         self.round.push((op_index, result));
         if self.round.len() == self.round_len {
             let round = core::mem::take(&mut self.round);
@@ -362,6 +369,7 @@ impl Coordinator {
             Stage::Deciding => self.on_decided(only_result(round)),
             Stage::Resolving => self.on_resolved(&round),
             Stage::Aborting => return self.on_aborted(&only_result(round)),
+            Stage::AskingPlaces => return self.on_places(only_result(round)),
             Stage::Unlocking => return self.on_unlocked(&round),
             Stage::Reading | Stage::Validating | Stage::ReadingLocked | Stage::Rereading => return,
             Stage::AllocatingId | Stage::Done => return,
@@ -385,6 +393,7 @@ impl Coordinator {
             | Stage::Deciding
             | Stage::Aborting
             | Stage::Resolving
+            | Stage::AskingPlaces
             | Stage::Unlocking
             | Stage::Done => return,
         };

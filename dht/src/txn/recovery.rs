@@ -30,18 +30,21 @@
 //! Source: `docs/design/transactions.md`.
 
 use super::forgetting::Forgetting;
+use super::results::applied;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use messages::partition_set::PartitionSet;
 use paxos::Index;
 use ring::backoff::Backoff;
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
+use store::transaction::places::{Participants, Places};
 use store::{Action, Command, CommandResult, Decision, TxId, TxStatus};
 
 /// How long a request waits before the first status check. Most transactions finish within it.
@@ -90,6 +93,8 @@ struct TrackedTx {
     backoff: Backoff,
     /// The earliest time for the next status check.
     next_check_at: Time,
+    /// Whether an abort has met its commit. The answer to an abort lacks the places, so a status check follows.
+    lacks_places: bool,
 }
 
 /// The most urgent of the requests that wait for a holder.
@@ -125,6 +130,7 @@ impl TrackedTx {
             check_sent_at: None,
             backoff,
             next_check_at: now,
+            lacks_places: false,
         }
     }
 
@@ -144,7 +150,9 @@ impl TrackedTx {
         let blocking_for = self.blocking_since.map(|since| ctx.now.since(since));
         // A holder that blocks a request first gets a short grace period, within which most holders finish by themselves.
         let is_grace_over = blocking_for.is_some_and(|time| time >= ctx.timeout(Timing::Wound));
-        let operation = if self.is_stuck(ctx, blocking_for, abort_after) {
+        let operation = if core::mem::take(&mut self.lacks_places) {
+            GatewayOp::TxStatus(tx)
+        } else if self.is_stuck(ctx, blocking_for, abort_after) {
             ctx.totals.stalled_aborts += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if is_grace_over && blocked == Some(Blocked::OlderTx) {
@@ -188,8 +196,8 @@ pub(crate) struct TxRecovery {
     /// The partitions of the next survey.
     surveyed: PartitionSet,
     next_survey: Option<Time>,
-    /// The orphans that are being finished, each with the participants that have yet to answer.
-    orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
+    /// The orphans that are being finished, each with the participants that have yet to answer, and its places.
+    orphans: BTreeMap<TxId, (BTreeSet<PartitionId>, Option<Places>)>,
     /// The timers for old commit ids.
     forgetting: Forgetting,
     /// When the `contended` partitions are checked next.
@@ -311,15 +319,16 @@ impl TxRecovery {
             // A missing decision counts as an abort, so the participants can drop these locks by themselves.
             Decision::Aborted => None,
         };
-        let found: Vec<(TxId, Vec<PartitionId>)> =
+        let found: Vec<(TxId, Participants)> =
             replica.records.orphaned_decisions().filter_map(committed).collect();
         for (tx, participants) in found {
             if self.orphans.contains_key(&tx) {
                 continue;
             }
-            self.orphans.insert(tx, participants.iter().copied().collect());
-            for participant in participants {
-                finish_orphan(ctx, gateway, tx, participant);
+            let (ids, places) = (participants.ids(), participants.places().cloned());
+            self.orphans.insert(tx, (ids.iter().copied().collect(), places.clone()));
+            for participant in ids {
+                finish_orphan(ctx, gateway, tx, participant, places.clone());
             }
         }
     }
@@ -340,13 +349,22 @@ impl TxRecovery {
         }
         holder.check_sent_at = None;
         holder.next_check_at = ctx.now + holder.backoff.next_delay();
+        let lacks_places = applied(result) == Some(&CommandResult::Committed)
+            && ctx.ring_has(Capability::WholeTransactions)
+            && replicas.get(id).is_some_and(|replica| !replica.records.history().queues().is_empty());
+        holder.lacks_places = lacks_places;
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
-            OperationResult::Answered(AttemptResult::TxStatus(status)) => *status,
-            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
-                TxStatus::Committed
+            OperationResult::Answered(AttemptResult::TxStatus(status)) => (*status, None),
+            OperationResult::Answered(AttemptResult::CommittedAt(_, places)) => {
+                (TxStatus::Committed, Some(places.clone()))
             }
-            OperationResult::Answered(AttemptResult::Applied(CommandResult::Aborted)) => TxStatus::Aborted,
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) if !lacks_places => {
+                (TxStatus::Committed, None)
+            }
+            OperationResult::Answered(AttemptResult::Applied(CommandResult::Aborted)) => {
+                (TxStatus::Aborted, None)
+            }
             OperationResult::Answered(_)
             | OperationResult::Unavailable(_)
             | OperationResult::Rejected(_)
@@ -364,11 +382,11 @@ impl TxRecovery {
         (tx, participant): (TxId, PartitionId),
         result: &OperationResult,
     ) {
-        let Some(participants) = self.orphans.get_mut(&tx) else { return };
+        let Some((participants, places)) = self.orphans.get_mut(&tx) else { return };
         // This is retried without a deadline. If the decision were dropped first, this participant's write intents would count
         // as aborted.
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
-            return finish_orphan(ctx, gateway, tx, participant);
+            return finish_orphan(ctx, gateway, tx, participant, places.clone());
         }
         participants.remove(&participant);
         if participants.is_empty() {
@@ -411,7 +429,13 @@ fn check_holders(
 }
 
 /// Asks a participant to apply an orphan's write intents and to release its locks.
-fn finish_orphan(ctx: &mut Context, gateway: &mut Gateway, tx: TxId, participant: PartitionId) {
-    let operation = GatewayOp::FinishTx { tx, commits: true, is_deferrable: false };
+fn finish_orphan(
+    ctx: &mut Context,
+    gateway: &mut Gateway,
+    tx: TxId,
+    participant: PartitionId,
+    places: Option<Places>,
+) {
+    let operation = GatewayOp::FinishTx { tx, commits: true, is_deferrable: false, places };
     gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, operation);
 }

@@ -41,6 +41,7 @@ fn they_keep_their_bytes_and_need_version_9() {
         value: Some(Value::int(3)),
         ttl_ms: Some(4),
         cause: Cause::TtlChange,
+        placed: None,
     };
     let found = |end| {
         let events = KeyEvents { rule: rule(), loss: Loss::Age, events: vec![(event.clone(), 9)], end };

@@ -67,6 +67,7 @@ fn reply() -> Message {
             progress: (kind == EventKind::Listed).then(|| Box::new(progress())),
             lag_ms: 9,
             loss: Some(loss),
+            watermark: 0,
         }
     };
     let reports = kinds.into_iter().zip(losses).map(report).collect();

@@ -123,7 +123,7 @@ impl Generator {
         let (tx, ticket) = (self.tx(), CommitTicket { id, read, is_repeated });
         Conclusion {
             tx: self.pick([None, Some(tx)]),
-            participants: vec![PartitionId(7), PartitionId(8)],
+            participants: vec![PartitionId(7), PartitionId(8)].into(),
             ticket: self.pick([None, Some(ticket), Some(ticket)]),
             accesses: self.accesses(),
         }

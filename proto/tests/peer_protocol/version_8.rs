@@ -38,7 +38,7 @@ pub(crate) fn all() -> Vec<(String, Message)> {
     let conclusion = OnceConclusion {
         ticket,
         tx: None,
-        participants: vec![partition],
+        participants: vec![partition].into(),
         accesses: Accesses { keys: Vec::new(), started_us: 13, clock_us: 14, value_bytes_max: 15 },
         collection: Some(CollectionPart {
             name: Key::new(b"c"),

@@ -46,7 +46,7 @@ impl Intervals {
 type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
 
 fn event_to_wire(delivered: DeliveredEvent, form: ValueForm) -> v1::ChangeEvent {
-    let WatchEvent { index, kind, name, item, version, value, ttl_ms } = delivered.event;
+    let WatchEvent { index, kind, name, item, version, value, ttl_ms, .. } = delivered.event;
     let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
     let (cause, other_cause) = match kind {
         EventKind::Applied(cause) => (cause, None),
@@ -55,7 +55,7 @@ fn event_to_wire(delivered: DeliveredEvent, form: ValueForm) -> v1::ChangeEvent 
         EventKind::Gap => (history::Cause::Write, Some(Cause::Gap)),
         EventKind::Restored => (history::Cause::Write, Some(Cause::Restore)),
     };
-    let event = history::Event { index, key: name, version, value, ttl_ms, cause };
+    let event = history::Event { index, key: name, version, value, ttl_ms, cause, placed: None };
     let mut wire = proto::history::event_to_wire(delivered.partition, &event, form);
     if let Some(cause) = delivered.is_unmatched.then_some(Cause::Filter).or(other_cause) {
         wire.set_cause(cause);

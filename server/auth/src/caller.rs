@@ -388,7 +388,9 @@ impl Caller {
             Request::WatchKeys(watch) => {
                 let needed = match watch.source {
                     WatchSource::History(history::Scope::Collections, _) => Permission::ReadCollections,
-                    WatchSource::History(history::Scope::Keys, _) | WatchSource::Latest => Permission::Read,
+                    WatchSource::History(history::Scope::Keys, _)
+                    | WatchSource::Transactions(_)
+                    | WatchSource::Latest => Permission::Read,
                 };
                 return watch
                     .prefixes
@@ -399,7 +401,7 @@ impl Caller {
             Request::SetIndexes(_) => Permission::Administer("index"),
             Request::SetHistoryRules(_) => Permission::Administer("keep-history"),
             Request::History(read) => match &**read {
-                HistoryRead::Summary(_) => Permission::Administer("keep-history"),
+                HistoryRead::Summary(_) | HistoryRead::End(_) => Permission::Administer("keep-history"),
                 HistoryRead::Key(query) => Permission::Read(query.key.as_bytes()),
             },
             Request::ReadStale { target, .. } => match &**target {

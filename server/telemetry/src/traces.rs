@@ -230,6 +230,7 @@ impl Tracer {
             | AttemptResult::ValueOmitted { .. }
             | AttemptResult::Point(_)
             | AttemptResult::TxStatus(_)
+            | AttemptResult::CommittedAt(..)
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)

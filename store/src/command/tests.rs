@@ -146,7 +146,12 @@ fn action() -> impl Strategy<Value = Action> {
             }))
         }),
         (accesses, vec(Just(partition), 0..50)).prop_map(move |(accesses, participants)| {
-            Action::Conclude(Box::new(Conclusion { tx: Some(tx), participants, ticket, accesses }))
+            Action::Conclude(Box::new(Conclusion {
+                tx: Some(tx),
+                participants: participants.into(),
+                ticket,
+                accesses,
+            }))
         }),
         step.prop_map(|step| Action::Restore { id: RestoreId { backup: u64::MAX, run: u64::MAX }, step }),
         key().prop_map(|collection| Action::RaiseRevision { collection, above: u64::MAX }),
@@ -169,6 +174,7 @@ fn joint_part() -> impl Strategy<Value = JointPart> {
             tx,
             writes,
             verdict: outcome.map(|outcome| JointVerdict { acked_up_to: u64::MAX, id, outcome }),
+            places: None,
         }
     })
 }

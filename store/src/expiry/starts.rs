@@ -59,6 +59,7 @@ impl TtlEvent {
             Command::Execute { action, .. } => TtlEvent::of_action(action),
             Command::Joint(part) => part.keys_with_ttls().next().map(|_| TtlEvent::Start),
             Command::FinishTx { commits, .. } => commits.then_some(TtlEvent::Start),
+            Command::FinishPlaced { .. } => Some(TtlEvent::Start),
             Command::CheckpointKeyAges { .. } => Some(TtlEvent::KeysLogged),
             Command::CheckpointLeases { leases, .. } => {
                 let checkpoint = leases.iter().find(|checkpoint| checkpoint.lease.is_for_ttl())?;

@@ -45,7 +45,7 @@ fn joint_entries_keep_their_bytes() {
         ),
     ] {
         let tx = TxId { partition: PartitionId(4), session: SESSION, seq };
-        let command = Command::Joint(Box::new(JointPart { tx, writes, verdict }));
+        let command = Command::Joint(Box::new(JointPart { tx, writes, verdict, places: None }));
         text += &line(label, &(&command, log.apply(&command)));
     }
     log.records.begin_bounded_snapshot(1, 1 << 20);

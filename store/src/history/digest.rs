@@ -93,7 +93,14 @@ impl History {
                     seq,
                 ];
                 let value = event.value.as_ref().map_or(&[][..], |value| value.as_bytes());
-                to.item(NO_KEY, [place, number, 0], &fields, value)?;
+                match &event.placed {
+                    None => to.item(NO_KEY, [place, number, 0], &fields, value)?,
+                    Some(placed) => {
+                        let places = crc32fast::hash(placed.places.as_bytes()).into();
+                        let further = [placed.tx.seq, places, placed.watermark, placed.events.into()];
+                        to.item(NO_KEY, [place, number, 0], &[&fields[..], &further[..]].concat(), value)?;
+                    }
+                }
             }
         }
         Ok(())

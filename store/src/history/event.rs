@@ -3,11 +3,15 @@
 use crate::key::Key;
 use crate::record::Index;
 use crate::transaction::TxId;
+use crate::transaction::places::Places;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The memory of an event besides its key and value. It must never change: replicas discard events by this count, and must agree.
 pub(crate) const EVENT_BYTES: usize = 160;
+/// The same for a [`PlacedEntry`] besides its places.
+const PLACED_BYTES: usize = 96;
 
 /// A change that a log entry has applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,13 +28,76 @@ pub struct Event {
     pub ttl_ms: Option<u64>,
     /// What made the change.
     pub cause: Cause,
+    /// Set if the entry applies a part of a transaction with places. It travels apart, in [`PlacedEntries`].
+    #[serde(skip)]
+    pub placed: Option<Arc<PlacedEntry>>,
 }
 
 impl Event {
     /// Its approximate memory, which is also an upper bound of its encoded size.
     #[inline]
     pub fn size_bytes(&self) -> usize {
-        EVENT_BYTES + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
+        let value_bytes = self.value.as_ref().map_or(0, |v| v.as_bytes().len());
+        let placed_bytes = self.placed.as_deref().map_or(0, PlacedEntry::bytes_per_event);
+        EVENT_BYTES + self.key.as_bytes().len() + value_bytes + placed_bytes
+    }
+}
+
+/// What the events of one entry share, if it applies a part of a transaction with places.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacedEntry {
+    /// The transaction.
+    pub tx: TxId,
+    /// Its places.
+    pub places: Places,
+    /// The partition's watermark after the entry.
+    pub watermark: Index,
+    /// The number of events among which its memory is divided.
+    pub events: u32,
+}
+
+impl PlacedEntry {
+    /// Its approximate memory, which is also an upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        PLACED_BYTES + self.places.size_bytes()
+    }
+
+    /// What each of its events counts for it.
+    pub fn bytes_per_event(&self) -> usize {
+        self.size_bytes().div_ceil(usize::try_from(self.events.max(1)).unwrap_or(1))
+    }
+}
+
+/// The [`PlacedEntry`] of each entry in a run of events, by ascending index. The encoding of an event is released, and
+/// has no room for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacedEntries(Vec<(Index, Arc<PlacedEntry>)>);
+
+impl PlacedEntries {
+    /// Adds that of the next event. Returns the bytes that this adds.
+    pub fn note(&mut self, index: Index, placed: Option<&Arc<PlacedEntry>>) -> usize {
+        let Some(placed) = placed else { return 0 };
+        if self.0.last().is_some_and(|(last, _)| *last == index) {
+            return 0;
+        }
+        self.0.push((index, Arc::clone(placed)));
+        placed.size_bytes()
+    }
+
+    /// That of the entry at this index.
+    pub fn get(&self, index: Index) -> Option<Arc<PlacedEntry>> {
+        let found = self.0.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        self.0.get(found).map(|(_, placed)| Arc::clone(placed))
+    }
+
+    /// Whether no entry has one.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        self.0.iter().map(|(_, placed)| placed.size_bytes()).sum()
     }
 }
 

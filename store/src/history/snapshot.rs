@@ -10,7 +10,7 @@
 
 use super::queue::{Gap, list_ids};
 use super::segments::Events;
-use super::{Event, Floor, History, Queue, Rule};
+use super::{Event, Floor, History, PlacedEntries, Queue, Rule};
 use crate::garbage::Garbage;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
@@ -66,6 +66,11 @@ pub(crate) struct EventRun {
 impl EventRun {
     pub(crate) fn size_bytes(&self) -> usize {
         self.events.iter().map(Event::size_bytes).sum()
+    }
+
+    /// Gives the events back what their encoding lacks.
+    pub(crate) fn restore_places(&mut self, placed: &PlacedEntries) {
+        self.events.iter_mut().for_each(|event| event.placed = placed.get(event.index));
     }
 }
 
@@ -134,22 +139,23 @@ impl History {
         &self,
         sent: &mut SentEvents,
         bytes_left: &mut usize,
-        mut send: impl FnMut(u64, EventRun),
+        mut send: impl FnMut(u64, EventRun, PlacedEntries),
     ) -> bool {
         for (id, list) in self.lists() {
             let from = sent.next(id, list);
-            let mut events = Vec::new();
+            let (mut events, mut placed) = (Vec::new(), PlacedEntries::default());
             for event in list.iter_from(from) {
                 if *bytes_left == 0 {
                     break;
                 }
-                *bytes_left = bytes_left.saturating_sub(event.size_bytes());
+                let placed_bytes = placed.note(event.index, event.placed.as_ref());
+                *bytes_left = bytes_left.saturating_sub(event.size_bytes() + placed_bytes);
                 events.push(event.clone());
             }
             let next = from.saturating_add(ring::to_u64(events.len()));
             if !events.is_empty() {
                 sent.next.insert(id, next);
-                send(id, EventRun { kept_from: list.first(), from, events });
+                send(id, EventRun { kept_from: list.first(), from, events }, placed);
             }
             if next < list.end() {
                 return false;

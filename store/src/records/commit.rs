@@ -28,8 +28,8 @@ use crate::recovery::recovery_id;
 use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
 use crate::transaction::commit_ids::IdStatus;
+use crate::transaction::places::{Participants, Place, Role};
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
-use ring::PartitionId;
 use smallvec::SmallVec;
 
 /// A transaction usually has one key in a partition.
@@ -163,12 +163,26 @@ impl Records {
         &mut self,
         version: Index,
         tx: Option<TxId>,
-        participants: &[PartitionId],
+        participants: &Participants,
         accesses: &Accesses,
         intents: &[Intent],
     ) {
         if let Some(tx) = tx {
-            self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.to_vec()));
+            let participants = match participants {
+                Participants::Unplaced(_) => participants.clone(),
+                Participants::Placed(others) => {
+                    let places = others.and(Place {
+                        partition: tx.partition,
+                        role: Role::Writes,
+                        index: self.applied,
+                    });
+                    let written =
+                        accesses.keys.iter().zip(intents).filter(|(_, intent)| **intent != Intent::Keep);
+                    self.placed = self.placed_entry(tx, &places, written.map(|(accessed, _)| &accessed.key));
+                    Participants::Placed(places)
+                }
+            };
+            self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants));
             // Only a transaction with locks here has a start time on record. The conclusion has the final writes of those keys,
             // so the locks are released without their intents.
             if self.started_us(&tx).is_some() {
@@ -178,6 +192,7 @@ impl Records {
         for (accessed, intent) in accesses.keys.iter().zip(intents) {
             self.install(version, version, &accessed.key, intent, Cause::Transaction(tx));
         }
+        self.placed = None;
     }
 
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.

@@ -18,9 +18,12 @@ use crate::change::Change;
 use crate::collection::Collection;
 use crate::collections::is_of_clients;
 use crate::command::Action;
-use crate::history::{Cause, Event, Scope};
+use crate::history::{Cause, Event, PlacedEntry, Scope};
 use crate::key::Key;
 use crate::record::Index;
+use crate::transaction::TxId;
+use crate::transaction::places::Places;
+use std::sync::Arc;
 
 impl Cause {
     pub(super) fn of(change: &Change) -> Cause {
@@ -69,6 +72,28 @@ impl Records {
         self.record(key).and_then(|record| record.value).map_or(0, |value| value.as_bytes().len())
     }
 
+    /// Whether the changes of this plain key are recorded.
+    #[inline]
+    pub(super) fn has_history(&self, key: &Key) -> bool {
+        !self.history.queues().is_empty() && self.history.place(Scope::Keys, key).is_some()
+    }
+
+    /// What the events of the current entry record, which applies a transaction's writes of these keys. `None` if none of
+    /// them has a history.
+    pub(super) fn placed_entry<'a>(
+        &self,
+        tx: TxId,
+        places: &Places,
+        written: impl Iterator<Item = &'a Key>,
+    ) -> Option<Arc<PlacedEntry>> {
+        let events = u32::try_from(written.filter(|key| self.has_history(key)).count()).unwrap_or(u32::MAX);
+        if events == 0 {
+            return None;
+        }
+        let watermark = self.watermark_without(self.applied, Some(tx));
+        Some(Arc::new(PlacedEntry { tx, places: places.clone(), watermark, events }))
+    }
+
     /// Runs `write`, which writes or deletes this key and sets its TTL, and records the result if the key has a history.
     #[inline]
     pub(super) fn with_event(&mut self, key: &Key, cause: Cause, write: impl FnOnce(&mut Records)) {
@@ -97,6 +122,7 @@ impl Records {
             value: record.and_then(|record| record.to_value()),
             ttl_ms: self.full_ttl_ms(key),
             cause,
+            placed: self.placed.clone(),
         };
         self.history.record(place, event, &mut self.garbage);
     }
@@ -114,6 +140,7 @@ impl Records {
                 value: None,
                 ttl_ms: None,
                 cause,
+                placed: None,
             };
             self.history.record(place, event, &mut self.garbage);
         }

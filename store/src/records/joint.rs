@@ -29,9 +29,10 @@ use crate::record::{Index, Record, RecordRef};
 use crate::sessions::SeqStatus;
 use crate::transaction::access::{Access, Accesses, Evaluated, Evaluation, KeyAccess, LockMode};
 use crate::transaction::joint::{
-    JOINT_READ_BYTES_MAX, JointCommit, JointOutcome, JointPart, JointResult, JointTicket, JointVerdict,
-    RecordedId,
+    JOINT_BYTES_MAX, JOINT_READ_BYTES_MAX, JointCommit, JointOutcome, JointPart, JointResult, JointTicket,
+    JointVerdict, RecordedId,
 };
+use crate::transaction::places::{Place, Places, Role};
 use crate::transaction::{CommitId, Intent, TxId};
 use ring::PartitionId;
 use smallvec::SmallVec;
@@ -97,7 +98,7 @@ pub fn plan_joint_entry<P: LedPartition>(
     }
     check_is_new(deciding, &seq, commit.ticket)?;
     let tx = TxId { partition: decider, session: seq.session, seq: seq.seq };
-    let part = |writes| JointPart { tx, writes, verdict: None };
+    let part = |writes, places| JointPart { tx, writes, verdict: None, places };
     let (outcome, writes) = match evaluate(commit, partitions)? {
         Ok(Effects { evaluation, reads, writes }) => {
             let point = deciding.records().read_point(deciding.last() + 1);
@@ -118,15 +119,46 @@ pub fn plan_joint_entry<P: LedPartition>(
     };
     let mut parts = JointParts::new();
     if outcome.is_committed() {
-        let writers = commit.partitions().zip(writes).filter(|(_, writes)| !writes.is_empty());
-        parts.extend(writers.map(|(id, writes)| (id, part(writes))));
+        let places = find_places(commit, partitions, &writes)?;
+        for ((id, led), writes) in commit.partitions().zip(partitions).zip(writes) {
+            if !writes.is_empty() {
+                let places = if is_recorded(led, &writes) { places.clone() } else { None };
+                parts.push((id, part(writes, places)));
+            }
+        }
     }
     let place = parts.partition_point(|(id, _)| *id < decider);
     if parts.get(place).is_none_or(|(id, _)| *id != decider) {
-        parts.insert(place, (decider, part(Vec::new())));
+        parts.insert(place, (decider, part(Vec::new(), None)));
     }
     parts[place].1.verdict = Some(JointVerdict { acked_up_to: seq.acked_up_to, id, outcome });
     Ok(parts)
+}
+
+/// Whether one of these writes becomes an event.
+fn is_recorded(led: &impl LedPartition, writes: &[(Key, Intent)]) -> bool {
+    writes.iter().any(|(key, _)| led.records().has_history(key))
+}
+
+/// The places of a commit with these writes in each participant, if one of them becomes an event. Each such part repeats
+/// the list, so a commit over many partitions is declined.
+fn find_places<P: LedPartition>(
+    commit: &JointCommit,
+    partitions: &[P],
+    writes: &[Vec<(Key, Intent)>],
+) -> Result<Option<Places>, Obstacle> {
+    let recorded = partitions.iter().zip(writes).filter(|(led, writes)| is_recorded(*led, writes)).count();
+    if recorded == 0 {
+        return Ok(None);
+    }
+    let participants = commit.partitions().zip(partitions).zip(writes);
+    let places: Places = participants
+        .map(|((partition, led), writes)| {
+            let role = if writes.is_empty() { Role::Reads } else { Role::Writes };
+            Place { partition, role, index: led.last() + 1 }
+        })
+        .collect();
+    if recorded * places.size_bytes() > JOINT_BYTES_MAX { Err(Obstacle::Decline) } else { Ok(Some(places)) }
 }
 
 /// Whether the partitions and their keys are in strictly ascending order, and the leader can compute every write.
@@ -321,7 +353,7 @@ fn predict<'a>(led: &'a impl LedPartition, keys: &[KeyAccess]) -> Result<PerKey<
             }),
             Command::Expire { keys } => keys.iter().any(|(key, _)| place(key).is_some()),
             // It changes only locked keys, and the lock or its undecided `Prepare` is in the way already.
-            Command::FinishTx { .. } => false,
+            Command::FinishTx { .. } | Command::FinishPlaced { .. } => false,
             Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
@@ -347,9 +379,13 @@ fn predict<'a>(led: &'a impl LedPartition, keys: &[KeyAccess]) -> Result<PerKey<
 impl Records {
     /// Applies a part of a joint entry. The other parts are applied whatever happens here, so this refuses nothing.
     pub(super) fn apply_joint(&mut self, version: Index, part: &JointPart) -> CommandResult {
+        if let Some(places) = &part.places {
+            self.placed = self.placed_entry(part.tx, places, part.writes.iter().map(|(key, _)| key));
+        }
         for (key, intent) in &part.writes {
             self.install(version, version, key, intent, Cause::Transaction(Some(part.tx)));
         }
+        self.placed = None;
         let (Some(verdict), Some(seq)) = (&part.verdict, part.seq()) else {
             return CommandResult::Done { version, value: None };
         };

@@ -24,6 +24,7 @@ use crate::history::Cause;
 use crate::key::Key;
 use crate::record::Index;
 use crate::transaction::access::LockMode;
+use crate::transaction::places::Places;
 use crate::transaction::{Intent, Lock, TxId};
 use std::collections::BTreeSet;
 
@@ -157,6 +158,28 @@ impl Records {
             self.install(version, lock.version, &key, &intent, cause);
         }
         self.release_shared_locks(version, tx);
+    }
+
+    /// Like `finish_tx` for a committed transaction, whose events record its places.
+    pub(super) fn finish_placed(&mut self, version: Index, tx: &TxId, places: &Places) {
+        let written = self.locks.iter().filter(|(_, lock)| lock.tx == *tx && lock.intent != Intent::Keep);
+        self.placed = self.placed_entry(*tx, places, written.map(|(key, _)| key));
+        self.finish_tx(version, tx, true);
+        self.placed = None;
+    }
+
+    /// The last index up to `head` whose exclusive locks are all released. `head` is the last entry of the log.
+    pub fn watermark(&self, head: Index) -> Index {
+        self.watermark_without(head, None)
+    }
+
+    /// Like [`Records::watermark`], once the locks of this transaction are released.
+    pub(super) fn watermark_without(&self, head: Index, tx: Option<TxId>) -> Index {
+        let others = self.locks.values().filter(|lock| Some(lock.tx) != tx);
+        let Some(oldest) = others.map(|lock| lock.version).min() else { return head };
+        // If the versions were raised since the lock was taken, the result is too low, which only delays a watch.
+        let entries_since = self.version_at(head).saturating_sub(oldest);
+        head.saturating_sub(entries_since).saturating_sub(1)
     }
 
     /// Releases a transaction's shared locks. An expired key is deleted if this was its last holder (invariant 3).

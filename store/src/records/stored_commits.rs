@@ -94,7 +94,7 @@ impl Records {
             self.decisions.insert(decision_key, Decision::Aborted);
             return outcome;
         }
-        self.decisions.insert(decision_key, Decision::Committed(participants.to_vec()));
+        self.decisions.insert(decision_key, Decision::Committed(participants.to_vec().into()));
         if let Some(commit_id) = commit_id {
             let is_committed = true;
             self.commits.record(version, commit_id, is_committed);

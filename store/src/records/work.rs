@@ -48,7 +48,7 @@ impl Records {
             }
             // A restore loads into a hidden collection with the `staged_name`. This discards that collection.
             Command::ExpireRestore { collection, .. } => self.removal_work_bytes(&staged_name(collection)),
-            Command::FinishTx { .. } => VISIT_BYTES * self.locks.len(),
+            Command::FinishTx { .. } | Command::FinishPlaced { .. } => VISIT_BYTES * self.locks.len(),
             Command::ForgetCommits { up_to } => REMOVAL_BYTES * self.count_commits_up_to(*up_to),
             Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
             Command::OpenSession { .. }

@@ -129,6 +129,10 @@ impl IncomingSnapshot {
             (ItemName::Events(queue), Some(Item::Events(run))) => {
                 self.replaced_bytes += self.history.install(queue, *run);
             }
+            (ItemName::Events(queue), Some(Item::PlacedEvents(mut run, placed))) => {
+                run.restore_places(&placed);
+                self.replaced_bytes += self.history.install(queue, *run);
+            }
             (name, Some(item)) => _ = self.table.insert(name, item),
             (name, None) => _ = self.table.remove(&name),
         }

@@ -9,12 +9,12 @@
 //! itself.
 
 use super::commit_id::{CommitTicket, ReadPoint};
+use super::places::Participants;
 use super::{Intent, ObservedState, TxId};
 use crate::change::Change;
 use crate::key::Key;
 use crate::record::Record;
 use crate::value::Value;
-use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
 /// The most bytes of stored values that one entry evaluates and returns. It is small because every replica caches the result,
@@ -123,7 +123,7 @@ pub struct Conclusion {
     /// The transaction's ID, or `None` if it holds no locks.
     pub tx: Option<TxId>,
     /// The partitions of its keys.
-    pub participants: Vec<PartitionId>,
+    pub participants: Participants,
     /// The commit ID, if the client may repeat the commit.
     pub ticket: Option<CommitTicket>,
     /// Its keys in this partition.

@@ -11,6 +11,7 @@
 use super::access::{Accesses, Evaluated, Evaluation};
 use super::commit_id::CommitTicket;
 use super::once::OnceTicket;
+use super::places::Places;
 use super::{CommitId, Intent, TxId};
 use crate::key::Key;
 use crate::record::Index;
@@ -133,6 +134,8 @@ pub struct JointPart {
     pub writes: Vec<(Key, Intent)>,
     /// Only the decision partition's part has one.
     pub verdict: Option<JointVerdict>,
+    /// The transaction's places, if one of the written keys has a history.
+    pub places: Option<Places>,
 }
 
 impl JointPart {
@@ -146,7 +149,7 @@ impl JointPart {
         self.writes.iter().any(|(_, intent)| intent.value().is_some())
     }
 
-    /// An upper bound of its encoded writes and verdict.
+    /// An upper bound of its encoded writes, verdict and places.
     pub fn size_bytes(&self) -> usize {
         let of_key = |key: &Key| NUMBER_BYTES + key.as_bytes().len();
         let writes =
@@ -155,6 +158,6 @@ impl JointPart {
             JointOutcome::Evaluated(result) => FIELDS_BYTES + result.size_bytes(),
             JointOutcome::Conflict(keys) => FIELDS_BYTES + keys.iter().map(of_key).sum::<usize>(),
         });
-        writes.sum::<usize>() + of_verdict
+        writes.sum::<usize>() + of_verdict + self.places.as_ref().map_or(0, Places::size_bytes)
     }
 }

@@ -15,11 +15,11 @@
 
 use super::access::{Accesses, Evaluated};
 use super::commit_id::ReadPoint;
+use super::places::Participants;
 use super::{CommitId, TxId};
 use crate::collection::{CollectionEdit, EditResult, LeaseId, RangeGuard, StoreError};
 use crate::key::Key;
 use crate::record::Index;
-use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
 /// The most IDs of such commits that a partition keeps. They take about 24 MiB. Each further ID displaces the oldest, which
@@ -47,7 +47,7 @@ pub struct OnceConclusion {
     /// The ID under which the transaction holds locks, or `None` if it has taken none.
     pub tx: Option<TxId>,
     /// The partitions of its plain keys, and this one.
-    pub participants: Vec<PartitionId>,
+    pub participants: Participants,
     /// Its plain keys in this partition. There may be none.
     pub accesses: Accesses,
     /// Its part in a collection of this partition.

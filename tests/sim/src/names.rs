@@ -104,8 +104,10 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::Relay { .. } => 42,
         Message::NoRoom { .. } => 43,
         Message::LastCopy { .. } => 44,
-        Message::ChangePoll { .. } | Message::HistoryPoll(_) => 47,
-        Message::ChangePollReply { .. } | Message::HistoryPollReply(_) => 48,
+        Message::ChangePoll { .. } | Message::HistoryPoll(_) | Message::TransactionPoll(..) => 47,
+        Message::ChangePollReply { .. }
+        | Message::HistoryPollReply(_)
+        | Message::TransactionPollReply(..) => 48,
         Message::Scan(..) | Message::Sweep(_) => 49,
         Message::ScanReply(..) | Message::SweepReply(_) => 50,
         Message::Cut(_) => 51,

@@ -11,6 +11,7 @@ use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::restore::RestoreStep;
 use store::transaction::access::{Access, KeyAccess};
+use store::transaction::places::Participants;
 use store::{Action, Change, CollectionEdit, Command};
 
 /// A command, or a part of one.
@@ -30,6 +31,7 @@ impl LevelMin for Command {
         match self {
             Self::Execute { action, .. } => action.level_min(),
             Self::Joint(_) => Capability::JointEntries.level(),
+            Self::FinishPlaced { .. } => Capability::WholeTransactions.level(),
             _ => Level::OLDEST,
         }
     }
@@ -41,10 +43,12 @@ impl LevelMin for Action {
             Self::Change { change, .. } => change.level_min(),
             Self::Edit { edit, .. } => edit.level_min(),
             Self::Prepare { accesses, .. } => accesses.keys.level_min(),
-            Self::Conclude(conclusion) => conclusion.accesses.keys.level_min(),
+            Self::Conclude(conclusion) => {
+                conclusion.accesses.keys.level_min().and(conclusion.participants.level_min())
+            }
             Self::ConcludeOnce(conclusion) => {
                 let of_edit = self.edit().map_or(Level::OLDEST, |(_, edit)| edit.level_min());
-                conclusion.accesses.keys.level_min().and(of_edit)
+                conclusion.accesses.keys.level_min().and(conclusion.participants.level_min()).and(of_edit)
             }
             Self::ConcludeJointly(_) => Capability::JointEntries.level(),
             Self::Administer { step, .. } => step.level_min(),
@@ -54,6 +58,12 @@ impl LevelMin for Action {
             }
             _ => Level::OLDEST,
         }
+    }
+}
+
+impl LevelMin for Participants {
+    fn level_min(&self) -> Level {
+        if self.places().is_some() { Capability::WholeTransactions.level() } else { Level::OLDEST }
     }
 }
 

@@ -41,6 +41,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Scan(_, scan) => scan.size_bytes(),
                 PartitionOp::Backup(op) => op.size_bytes(),
                 PartitionOp::History(op) => op.size_bytes(),
+                PartitionOp::FinishPlaced(_, _, places) => places.size_bytes(),
                 PartitionOp::TxStatus(_)
                 | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
@@ -65,7 +66,10 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Applied(CommandResult::Conflict(keys)) => {
                     keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
-                AttemptResult::Applied(CommandResult::Evaluated(evaluated)) => evaluated.size_bytes(),
+                AttemptResult::Applied(
+                    CommandResult::Evaluated(evaluated) | CommandResult::EvaluatedAt(evaluated, _),
+                ) => evaluated.size_bytes(),
+                AttemptResult::CommittedAt(_, places) => places.size_bytes(),
                 AttemptResult::Applied(CommandResult::Concluded(concluded)) => concluded.size_bytes(),
                 AttemptResult::Applied(CommandResult::Joint(result)) => result.size_bytes(),
                 AttemptResult::Backup(result) => result.size_bytes(),
@@ -101,6 +105,8 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::ChangePollReply(reply) => reply.size_bytes(),
             Message::HistoryPoll(poll) => poll.size_bytes(),
             Message::HistoryPollReply(reply) => reply.size_bytes(),
+            Message::TransactionPoll(_, poll) => poll.size_bytes(),
+            Message::TransactionPollReply(_, reply) => reply.size_bytes(),
             Message::Sweep(request) => request.partitions.size_bytes() + request.query.size_bytes(),
             Message::SweepReply(reply) => reply.size_bytes(),
             Message::Scan(_, request) => request.partitions.size_bytes() + request.scan.size_bytes(),

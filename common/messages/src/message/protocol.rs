@@ -12,9 +12,10 @@ mod tests;
 use super::{AttemptResult, Message, PartitionOp};
 use crate::collections::Query;
 use crate::compat::{Capability, LevelMin, Protocol};
+use crate::history::{HistoryAnswer, HistoryOp, HistoryRead};
 use crate::stale::{StaleAnswer, StaleData, StaleTarget};
 use paxos::{Entry, EntryPayload, PaxosBody};
-use store::Command;
+use store::{Command, CommandResult};
 
 impl Protocol {
     /// Whether a connection with this protocol can carry the message.
@@ -69,6 +70,18 @@ impl Wire for Message {
             Self::StaleRead { target, .. } if matches!(**target, StaleTarget::Scan(_)) => {
                 Capability::Scan.protocol()
             }
+            Self::TransactionPoll(..)
+            | Self::TransactionPollReply(..)
+            | Self::AttemptReply {
+                result:
+                    AttemptResult::CommittedAt(..) | AttemptResult::Applied(CommandResult::EvaluatedAt(..)),
+                ..
+            } => Capability::WholeTransactions.protocol(),
+            Self::AttemptReply { result: AttemptResult::History(answer), .. }
+                if matches!(**answer, HistoryAnswer::End(_)) =>
+            {
+                Capability::WholeTransactions.protocol()
+            }
             Self::Relay { messages, .. } => all(messages),
             Self::OlderRing { .. } => Capability::Yielding.protocol(),
             _ => Protocol::OLDEST,
@@ -106,6 +119,10 @@ impl Wire for PartitionOp {
             Self::Query(_, query) => query.needs(),
             Self::ReadOrChecksum(_) | Self::QueryOrChecksum(..) => Capability::CheckedReads.protocol(),
             Self::Scan(..) => Capability::Scan.protocol(),
+            Self::FinishPlaced(..) => Capability::WholeTransactions.protocol(),
+            Self::History(op) if matches!(**op, HistoryOp::Read(HistoryRead::End(_))) => {
+                Capability::WholeTransactions.protocol()
+            }
             Self::Execute(_, action) => action.level_min().protocol_min(),
             _ => Protocol::OLDEST,
         }

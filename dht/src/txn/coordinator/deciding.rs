@@ -202,6 +202,9 @@ impl Coordinator {
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
         let commits = self.is_committed;
+        if commits && self.ask_for_places() {
+            return;
+        }
         // A leader may delay a deferrable release, to replicate it together with its next entry. This run and its values stay
         // in memory until then, so large commits do not allow it.
         let is_deferrable = commits && self.has_small_values();
@@ -209,7 +212,12 @@ impl Coordinator {
         if let Some(tx) = self.tx {
             for (index, participant) in self.participants.iter().enumerate() {
                 if participant.may_hold_locks {
-                    let release = GatewayOp::FinishTx { tx, commits, is_deferrable };
+                    let release = GatewayOp::FinishTx {
+                        tx,
+                        commits,
+                        is_deferrable,
+                        places: self.places_to_finish(participant.id),
+                    };
                     releases.push((index, participant.id, release));
                 }
             }

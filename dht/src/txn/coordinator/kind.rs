@@ -62,7 +62,7 @@ impl Coordinator {
     /// The action that decides the commit. `accesses` are the transaction's reads and writes in the decision partition.
     pub(super) fn conclusion(&self, accesses: Accesses) -> Action {
         let tx = self.tx;
-        let participants = self.participants.iter().map(|participant| participant.id).collect();
+        let participants = self.participants_to_log();
         let ticket = match self.kind {
             CommitKind::WithPoint { id, point } => {
                 let ticket = OnceTicket { id, point: point.position };

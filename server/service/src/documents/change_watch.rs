@@ -223,7 +223,7 @@ impl ChangeWatcher {
     async fn follow(&mut self) -> Result<Vec<DeliveredEvent>, ApiError> {
         let watch = KeyWatch { position: Some(self.position.clone()), ..self.watch.clone() };
         let polled = self.api.poll_watch(watch).await?;
-        let KeyChanges { events, position, unreachable, lag } =
+        let KeyChanges { events, position, unreachable, lag, .. } =
             polled.map_err(|loss| self.api.watch_lost(loss, self.scope, &self.prefix))?;
         // The permissions may have changed while it waited.
         if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {

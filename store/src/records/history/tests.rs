@@ -85,6 +85,7 @@ fn an_event_has_the_key_version_value_ttl_and_cause_of_its_change() {
         value,
         ttl_ms,
         cause,
+        placed: None,
     };
     assert_eq!(events(&log, "a/"), (0u64..).zip(expected).map(event).collect::<Vec<_>>());
 }

@@ -113,7 +113,7 @@ proptest! {
                 KeyAccess { seen: if kind == 0 { read } else { ObservedState::Any }, ..accessed(&name, access) }
             };
             let keys: Vec<KeyAccess> = keys.into_iter().map(with_read).collect();
-            let conclusion = Conclusion { tx: None, participants: Vec::new(), ticket: None, accesses: accesses(keys.clone()) };
+            let conclusion = Conclusion { tx: None, participants: Vec::new().into(), ticket: None, accesses: accesses(keys.clone()) };
             expected.push(serial.execute(Action::Conclude(Box::new(conclusion))));
             let part = leader.plan(leader.next_seq(), None, keys).unwrap();
             leader.undecided.push_back(Command::Joint(Box::new(part)));

@@ -107,9 +107,12 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
-    check::<Message>(MESSAGES_RELEASED, &["OlderRing", "Scan", "ScanReply", "SharedLog"]);
-    check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum", "Scan"]);
-    check::<crate::message::AttemptResult>(14, &["Checksum", "Scanned"]);
+    check::<Message>(
+        MESSAGES_RELEASED,
+        &["OlderRing", "Scan", "ScanReply", "SharedLog", "TransactionPoll", "TransactionPollReply"],
+    );
+    check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum", "Scan", "FinishPlaced"]);
+    check::<crate::message::AttemptResult>(14, &["Checksum", "Scanned", "CommittedAt"]);
     check::<crate::message::Rejection>(7, &[]);
     check::<crate::message::JoinRefusal>(5, &[]);
     check::<crate::message::ReplicaKeyState>(4, &[]);
@@ -121,6 +124,8 @@ fn every_new_variant_of_a_message_is_classified() {
     check::<crate::cut::CutMessage>(14, &[]);
     check::<crate::previous_scans::FindScope>(2, &[]);
     check::<crate::greeting::Willingness>(3, &[]);
+    check::<crate::history::HistoryAnswer>(2, &["End"]);
+    check::<crate::history::HistoryRead>(2, &["End"]);
     check::<crate::keys::KeyQuery>(3, &[]);
     check::<crate::stale::StaleAnswer>(3, &[]);
     check::<crate::stale::StaleData>(3, &["Scanned"]);
@@ -147,8 +152,8 @@ fn every_new_variant_of_a_command_or_its_result_is_classified() {
     check::<store::Change>(11, &[]);
     check::<store::ChangeRefusal>(9, &[]);
     check::<store::CollectionEdit>(8, &[]);
-    check::<store::Command>(17, &["Joint"]);
-    check::<store::CommandResult>(12, &["Joint"]);
+    check::<store::Command>(17, &["Joint", "FinishPlaced"]);
+    check::<store::CommandResult>(12, &["Joint", "EvaluatedAt"]);
     check::<store::Condition>(3, &[]);
     check::<store::Intent>(5, &[]);
     check::<store::ObservedState>(3, &[]);
