@@ -72,7 +72,7 @@ impl Transaction {
                 after: items.last().map(|last| last.key.as_str()).or(after).unwrap_or_default().to_owned(),
                 limit: u32::try_from(limit - items.len()).unwrap_or(u32::MAX).min(PAGE_KEYS_MAX),
                 keys_only,
-                count_only: false,
+                ..ItemRange::default()
             };
             let page = self.read_range(range).await?;
             items.extend(page.items);

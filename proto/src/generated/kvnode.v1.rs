@@ -6412,7 +6412,8 @@ pub struct Operation {
     /// As Kv.KeepTtl. Its result is that of the write inside it.
     #[prost(message, optional, boxed, tag = "10")]
     pub keep_ttl: ::core::option::Option<::prost::alloc::boxed::Box<KeepTtlRequest>>,
-    /// An operation in the collection of a CombinedCall, or of Execute or Commit.
+    /// An operation in the collection of a CombinedCall, or of Execute or Commit, or
+    /// a "range" of plain keys.
     #[prost(message, optional, boxed, tag = "11")]
     pub item: ::core::option::Option<::prost::alloc::boxed::Box<ItemOperation>>,
     /// A condition of a call of Execute that commits, or of Commit. Checks precede
@@ -6481,7 +6482,9 @@ pub struct ItemOperation {
     pub only_reads: bool,
     /// Lists or counts keys, in a call of Execute that does not commit. Up to 16 such
     /// operations may follow all others. Their results are in ExecuteResponse.ranges,
-    /// and not among the "results".
+    /// and not among the "results". In a call without a collection, it reads the
+    /// plain keys. That needs 0.10, and is FAILED_PRECONDITION before
+    /// "kvnode upgrade finish".
     #[prost(message, optional, tag = "5")]
     pub range: ::core::option::Option<ItemRange>,
     /// For add_on_number, in a call of Execute that commits: the TTL that the key
@@ -6489,16 +6492,23 @@ pub struct ItemOperation {
     #[prost(uint64, tag = "6")]
     pub ttl_if_none_milliseconds: u64,
 }
-/// Lists or counts the keys of a collection with a prefix, as a transaction sees
-/// them. The call needs the log entries and the unsent operations of all keys with
-/// the prefix. The commit is denied with KV-TX-001 if another client has changed
-/// the result, for example by creating or deleting a key.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+/// Lists or counts the keys with a prefix, as a transaction sees them. The call
+/// needs the log and the unsent operations of all keys with the prefix. The commit
+/// is denied with KV-TX-001 if another client has changed the result, for example
+/// by creating or deleting a key.
+///
+/// For plain keys, the returned "log" has a guard of the range. Any write of a key
+/// in the range then conflicts. The result is no snapshot until the commit has
+/// checked that guard, so commit the log even if the transaction only reads. If
+/// "conflicts" is at least 1, the call reserves the range, provided that its user
+/// may write all keys with the prefix. In a collection, such a transaction can only
+/// hold locks and leases.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ItemRange {
     /// Only keys with this prefix.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// Only keys after this one; empty for all keys.
+    /// Only keys after this one, in the order of the listing; empty for all keys.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
     /// The maximum number of keys, at most 10,000; 0 means 1000. A listing that ends
@@ -6508,15 +6518,27 @@ pub struct ItemRange {
     /// Whether to leave out the values.
     #[prost(bool, tag = "4")]
     pub keys_only: bool,
-    /// Whether to return only the number of keys. A count does not conflict with
-    /// writes that leave that number as it is.
+    /// Whether to return only the number of keys. In a collection, a count without a
+    /// filter does not conflict with writes that leave that number as it is.
     #[prost(bool, tag = "5")]
     pub count_only: bool,
+    /// Only keys before this one, in the order of the listing; empty for all keys.
+    /// Check "confirms_options" in the result.
+    #[prost(string, tag = "6")]
+    pub before: ::prost::alloc::string::String,
+    /// Lists in descending order, so "after" is the higher bound. Check
+    /// "confirms_options" in the result.
+    #[prost(bool, tag = "7")]
+    pub reverse: bool,
+    /// Only the keys whose values match. A write of any other key in the range
+    /// conflicts too. Check "confirms_options" in the result.
+    #[prost(message, optional, tag = "16")]
+    pub filter: ::core::option::Option<Filter>,
 }
 /// The result of an ItemRange.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ItemRangeResult {
-    /// The keys, in byte order.
+    /// The keys, in the order of the listing.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<RangeItem>,
     /// Their number, or with "count_only" that of all keys.
@@ -6526,8 +6548,12 @@ pub struct ItemRangeResult {
     /// least one key, and more may follow: continue after the last one.
     #[prost(bool, tag = "3")]
     pub is_more: bool,
+    /// Always true. Release 0.9 omits it, and ignores "before", "reverse" and
+    /// "filter".
+    #[prost(bool, tag = "4")]
+    pub confirms_options: bool,
 }
-/// A key of a collection, as a transaction sees it.
+/// A key, as a transaction sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeItem {
     /// The key.
@@ -6536,7 +6562,8 @@ pub struct RangeItem {
     /// The value. Unset if only keys were requested.
     #[prost(message, optional, tag = "2")]
     pub value: ::core::option::Option<Value>,
-    /// The revision that last modified the key; 0 if the transaction has written it.
+    /// Its version, or in a collection the revision that last modified it; 0 if the
+    /// transaction has written it.
     #[prost(uint64, tag = "3")]
     pub version: u64,
 }
@@ -13611,7 +13638,7 @@ pub struct ExecuteRequest {
     pub commit_id: ::prost::bytes::Bytes,
     /// How often this transaction has been retried after ABORTED. If at least 1, its
     /// reads wait for transactions that are about to write their keys, and reserve
-    /// the keys for a short time.
+    /// the keys and ranges for a short time.
     #[prost(uint32, tag = "5")]
     pub conflicts: u32,
     /// Whether a call with this commit_id was sent before, to any node. With this
@@ -13622,7 +13649,7 @@ pub struct ExecuteRequest {
     /// A hint that the transaction is read-only. Its first call then reads a
     /// consistent snapshot, and committing that always succeeds. If conflicts is at
     /// least 1, writes to those keys wait until the read is complete. A call that
-    /// writes ignores the hint.
+    /// writes or has a "range" ignores the hint.
     #[prost(bool, tag = "7")]
     pub only_reads: bool,
     /// The collection of the operations, if they are of the kind "item".
@@ -13646,6 +13673,11 @@ pub struct ExecuteRequest {
     /// few seconds. The node waits for at most 15 s. Since 0.10.
     #[prost(uint32, tag = "17")]
     pub wait_milliseconds: u32,
+    /// For plain keys, without "commit": the returned log has only what the
+    /// transaction has read and listed, and none of its writes and failures.
+    /// Committing it tells whether all that still holds. Since 0.10.
+    #[prost(bool, tag = "18")]
+    pub forgets_writes: bool,
 }
 /// The state after the step.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -13679,9 +13711,9 @@ pub struct ExecuteResponse {
     /// key of this call's operations.
     #[prost(message, repeated, tag = "7")]
     pub item_log: ::prost::alloc::vec::Vec<ItemLogEntry>,
-    /// One for each ItemOperation with a "range", in request order. Each also adds an
-    /// entry without a key to "item_log", and a count may replace the entries of the
-    /// keys with its prefix.
+    /// One for each operation with a "range", in request order. In a collection, each
+    /// also adds an entry without a key to "item_log", and a count may replace the
+    /// entries of the keys with its prefix.
     #[prost(message, repeated, tag = "8")]
     pub ranges: ::prost::alloc::vec::Vec<ItemRangeResult>,
 }

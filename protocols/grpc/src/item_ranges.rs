@@ -48,6 +48,11 @@ impl GrpcApi {
             value: record.value.as_ref().map(|value| self.value_form().convert(value)),
             version: record.version,
         });
-        Ok(v1::ItemRangeResult { items: items.collect(), count: view.count, is_more: view.has_more })
+        Ok(v1::ItemRangeResult {
+            items: items.collect(),
+            count: view.count,
+            is_more: view.has_more,
+            confirms_options: false,
+        })
     }
 }
