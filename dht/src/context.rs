@@ -23,6 +23,7 @@ mod overrides;
 pub(crate) mod peers;
 mod placement;
 mod reboots;
+pub(crate) mod reserved_ranges;
 pub(crate) mod restore_wait;
 pub(crate) mod timing;
 mod tx_clock;
@@ -137,6 +138,9 @@ pub(crate) struct Context {
     pub(crate) filters: FilterCache,
     /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
     pub(crate) lock_waits: Vec<PartitionId>,
+    /// The checks of listed ranges, on their way from a coordinator to a sweep, or back.
+    pub(crate) range_checks: VecDeque<crate::sweep::CheckStep>,
+    pub(crate) reserved_ranges: reserved_ranges::ReservedRanges,
     /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a time.
     pub(crate) garbage: Garbage,
 
@@ -205,6 +209,8 @@ impl Context {
             find_turns: VecDeque::new(),
             filters: FilterCache::default(),
             lock_waits: Vec::new(),
+            range_checks: VecDeque::new(),
+            reserved_ranges: reserved_ranges::ReservedRanges::default(),
             trace: None,
             waited: Duration::ZERO,
             rounds: Rounds::default(),

@@ -65,7 +65,7 @@ use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
 use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
-use crate::sweep::Sweeps;
+use crate::sweep::{SweepCaller, Sweeps};
 use crate::txn::recovery::TxRecovery;
 use crate::txn::{Transactions, points};
 use crate::verify::Verifier;
@@ -632,6 +632,7 @@ impl DhtNode {
     fn has_leftover_work(&self) -> bool {
         !self.ctx.loopback.is_empty()
             || !self.ctx.local_results.is_empty()
+            || !self.ctx.range_checks.is_empty()
             || !self.gateway.completed.is_empty()
             || !self.gateway.follower_reads.is_empty()
     }
@@ -849,7 +850,7 @@ impl DhtNode {
         scan.collection().into_iter().for_each(|name| self.rates.count(name));
         match (limits::check_scan(&self.ctx, &scan), scan.at) {
             (Err(failure), _) => self.ctx.reply(id, Reply::Failed(failure)),
-            (Ok(None), _) => self.sweeps.begin(&mut self.ctx, id, *scan, |id| self.gateway.cached_leader(id)),
+            (Ok(None), _) => self.begin_sweep(SweepCaller::Client(id), *scan),
             (Ok(Some(partition)), At::Stale(age_max)) => {
                 let node = Components {
                     ctx: &mut self.ctx,
@@ -863,6 +864,10 @@ impl DhtNode {
                 self.begin_operation(id, None, partition, GatewayOp::Find(scan));
             }
         }
+    }
+
+    fn begin_sweep(&mut self, caller: SweepCaller, scan: Scan) {
+        self.sweeps.begin(&mut self.ctx, caller, scan, |id| self.gateway.cached_leader(id));
     }
 
     /// Starts a request about a client's snapshot (a cut), which is unrelated to the snapshots that move replicas.

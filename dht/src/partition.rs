@@ -44,6 +44,7 @@ mod probes;
 mod proposals;
 mod query;
 mod quota;
+pub(crate) mod ranges;
 pub(crate) mod reader;
 mod reads;
 mod reservations;
@@ -195,6 +196,7 @@ impl ProposalKey {
             }
             Command::History(_) => Some(ProposalKey::History),
             Command::CloseSession { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::Expire { .. }
@@ -237,6 +239,8 @@ struct PendingRequests {
     // What transactions hold up, or have asked for.
     /// Reads of a locked key, which wait for the outcome of its transaction.
     blocked: Vec<BlockedRead>,
+    /// The scans of transactions that wait for write intents in their ranges.
+    blocked_scans: Vec<ranges::BlockedScan>,
     /// A watch waits for the release of the exclusive locks up to this version.
     awaited_version: Index,
     /// Writes and lock requests that wait for a key lock.
@@ -497,6 +501,7 @@ impl Partition {
             + self.pending.proposals.len()
             + self.pending.finishes.len()
             + self.pending.blocked.len()
+            + self.pending.blocked_scans.len()
             + self.pending.locks.len()
             + self.pending.holds.waiting.len()
     }
@@ -806,6 +811,14 @@ impl Partition {
         if let Some((tx, _)) = command.finished() {
             self.unblock_reads(ctx, tx);
         }
+        // In the decision partition, reads wait only for a transaction that has listed keys, whose conclusion releases its locks.
+        if !self.pending.blocked.is_empty()
+            && let Command::Execute { action, .. } = command
+            && !action.keeps_locks()
+            && let Some(tx) = action.lock_holder()
+        {
+            self.unblock_reads(ctx, tx);
+        }
         if self.log.is_leader() {
             self.start_ttls(ctx, ttl_writes);
             // The same for the timers of collections, such as those of leases.
@@ -857,6 +870,7 @@ impl Partition {
             .into_iter()
             .map(|read| read.caller)
             .chain(pending.blocked.into_iter().map(|read| read.caller))
+            .chain(pending.blocked_scans.into_iter().map(|scan| scan.caller))
             .chain(pending.locks.into_callers())
             .chain(pending.reservations.into_callers())
             .chain(pending.watches.into_iter().map(|watch| watch.caller))

@@ -81,13 +81,38 @@ struct Asked {
     wake_at: Time,
 }
 
+/// Who gets the result of a sweep.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SweepCaller {
+    Client(RequestId),
+    /// The job of a transaction's coordinator, which checks its ranges.
+    Coordinator(u64),
+}
+
+impl SweepCaller {
+    fn reply(self, ctx: &mut Context, reply: Reply) {
+        match self {
+            SweepCaller::Client(request) => ctx.reply(request, reply),
+            SweepCaller::Coordinator(job) => {
+                ctx.range_checks.push_back(CheckStep::Ended(job, Box::new(reply)))
+            }
+        }
+    }
+}
+
+/// The sweep of a coordinator's job, which the node passes between the two.
+#[derive(Debug)]
+pub(crate) enum CheckStep {
+    Begin(u64, Box<Scan>),
+    Ended(u64, Box<Reply>),
+}
+
 /// A sweep that waits for replies.
 #[derive(Debug)]
 struct PendingSweep {
     /// Identifies it in the messages to other nodes.
     id: u64,
-    /// The client's request.
-    request: RequestId,
+    caller: SweepCaller,
     /// The partitions that no reply has covered yet.
     missing: PartitionSet,
     /// The page so far, and the scan.
@@ -248,12 +273,12 @@ impl Sweeps {
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
-        request: RequestId,
+        caller: SweepCaller,
         mut scan: Scan,
         leader: impl Fn(PartitionId) -> Option<NodeRef>,
     ) {
         if self.pending.len() >= scan::SWEEPS_MAX {
-            return ctx.reply(request, Reply::Failed(Failure::Busy));
+            return caller.reply(ctx, Reply::Failed(Failure::Busy));
         }
         scan.budget = limited(ctx, scan.budget);
         // Names need only their own partitions, whose likely leaders are asked first. For any other scan, `proceed`
@@ -276,7 +301,7 @@ impl Sweeps {
             named.as_ref().map_or_else(BTreeMap::new, |named| group_by_leader(ctx, named, leader));
         let mut sweep = PendingSweep {
             id: ctx.next_id(),
-            request,
+            caller,
             missing: named.unwrap_or_else(|| ctx.partitions.all().collect()),
             merge: PageMerge::new(scan),
             age: Some(Duration::ZERO),
@@ -299,7 +324,8 @@ impl Sweeps {
             sweep.ask_all(ctx);
         }
         if sweep.missing.is_empty() || sweep.asked.is_empty() || sweep.deadline(ctx) <= ctx.now {
-            ctx.reply(sweep.request, sweep.into_reply(ctx));
+            let (caller, reply) = (sweep.caller, sweep.into_reply(ctx));
+            caller.reply(ctx, reply);
         } else {
             self.pending.insert(sweep.id, sweep);
         }

@@ -42,6 +42,7 @@ use crate::context::Context;
 use crate::context::memory::MemoryUsage;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use crate::replication::Replicas;
+use crate::sweep::CheckStep;
 use coordinator::{Coordinator, CoordinatorOutput, TxCall};
 use core::time::Duration;
 use inquiry::Inquiry;
@@ -249,6 +250,15 @@ impl Transactions {
         self.start_waiting(ctx, gateway);
     }
 
+    /// Handles the result of the sweep that checks a job's ranges.
+    pub(crate) fn on_swept(&mut self, ctx: &mut Context, gateway: &mut Gateway, job_id: JobId, reply: Reply) {
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
+        job.coordinator.on_swept(reply);
+        job.progress.report(ctx, gateway, &job.coordinator);
+        self.process_outputs(ctx, gateway, job_id);
+        self.start_waiting(ctx, gateway);
+    }
+
     /// Handles a partition's answer to a job's inquiry.
     pub(crate) fn on_inquiry_result(
         &mut self,
@@ -292,6 +302,9 @@ impl Transactions {
                     inquiry.begin(ctx, gateway, job_id);
                     job.inquiry = Some(inquiry);
                 }
+                CoordinatorOutput::Sweep(scan) => ctx.range_checks.push_back(CheckStep::Begin(job_id, scan)),
+                CoordinatorOutput::Checked { has_changed: true } => ctx.totals.ranges_changed += 1,
+                CoordinatorOutput::Checked { has_changed: false } => ctx.totals.ranges_unchanged += 1,
                 CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, job_id),
                 CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, job_id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, job_id, keys),

@@ -10,11 +10,14 @@
 //!    another version.
 
 use crate::peer::PeerWireError;
+use messages::listed::LISTED_RANGES_MAX;
 use messages::tx::{TxLog, TxLogTrailer};
 use std::borrow::Cow;
 
 /// The first byte: the version of the format.
 const VERSION: u8 = 2;
+/// That of a log with ranges, whose guards follow the trailer. An earlier release must not ignore them.
+const VERSION_WITH_RANGES: u8 = 3;
 /// Larger values that were only read are omitted from the log.
 const READ_BYTES_MAX: usize = 1024;
 /// The log of a few small keys fits into this.
@@ -24,7 +27,7 @@ const ENTRY_BYTES_MIN: usize = 4;
 
 /// Encodes a log. An empty log encodes to no bytes.
 pub fn encode(log: &TxLog) -> Vec<u8> {
-    if log.entries.is_empty() && log.failed.is_none() {
+    if log.entries.is_empty() && log.failed.is_none() && !log.has_ranges() {
         return Vec::new();
     }
     let mut carried = Cow::Borrowed(log);
@@ -32,8 +35,11 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
         normalize(carried.to_mut());
     }
     let mut header = Vec::with_capacity(USUAL_BYTES);
-    header.push(VERSION);
-    let encoded = if log.trailer == TxLogTrailer::default() {
+    header.push(if log.has_ranges() { VERSION_WITH_RANGES } else { VERSION });
+    let encoded = if log.has_ranges() {
+        let TxLogTrailer { ring, read_points, ttls, started_us, ranges } = &log.trailer;
+        postcard::serialize_with_flavor(&(&carried, ring, read_points, ttls, started_us, ranges), header)
+    } else if log.trailer == TxLogTrailer::default() {
         postcard::serialize_with_flavor(&carried, header)
     } else {
         postcard::serialize_with_flavor(&(&carried, &log.trailer), header)
@@ -55,7 +61,7 @@ fn normalize(log: &mut TxLog) {
 
 /// The number of keys in an encoded log, without decoding it. For a malformed log it is an upper bound.
 pub fn keys(bytes: &[u8]) -> usize {
-    let Some((&VERSION, rest)) = bytes.split_first() else { return 0 };
+    let Some((&(VERSION | VERSION_WITH_RANGES), rest)) = bytes.split_first() else { return 0 };
     postcard::take_from_bytes::<usize>(rest).map_or(0, |(keys, rest)| keys.min(rest.len() / ENTRY_BYTES_MIN))
 }
 
@@ -66,16 +72,26 @@ pub fn keys(bytes: &[u8]) -> usize {
 /// A [`PeerWireError`] if the bytes are not a valid log.
 pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     let Some((version, rest)) = bytes.split_first() else { return Ok(TxLog::default()) };
-    if *version != VERSION {
+    let has_ranges = *version == VERSION_WITH_RANGES;
+    if *version != VERSION && !has_ranges {
         return Err(PeerWireError::OutOfRange("version"));
     }
     let (mut log, rest): (TxLog, _) = postcard::take_from_bytes(rest)?;
-    if !rest.is_empty() && !log.entries.is_empty() {
+    if has_ranges || (!rest.is_empty() && !log.entries.is_empty()) {
         let (ring, rest) = postcard::take_from_bytes(rest)?;
         let (read_points, rest) = postcard::take_from_bytes(bounded_map(rest, log.entries.len())?)?;
         let (ttls, rest) = postcard::take_from_bytes(bounded_map(rest, log.entries.len())?)?;
-        let started_us = if rest.is_empty() { None } else { postcard::from_bytes(rest)? };
-        log.trailer = TxLogTrailer { ring, read_points, ttls, started_us };
+        let (started_us, rest) =
+            if rest.is_empty() { (None, rest) } else { postcard::take_from_bytes(rest)? };
+        let ranges = if has_ranges {
+            postcard::from_bytes(bounded_map(rest, LISTED_RANGES_MAX)?)?
+        } else {
+            Vec::new()
+        };
+        log.trailer = TxLogTrailer { ring, read_points, ttls, started_us, ranges };
+        if has_ranges && !log.has_ranges() {
+            return Err(PeerWireError::OutOfRange("trailer"));
+        }
     }
     normalize(&mut log);
     if log.entries.keys().chain(&log.failed).any(store::Key::is_reserved) {
@@ -84,7 +100,7 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     Ok(log)
 }
 
-/// Checks the length of an encoded map of the trailer, which the number of keys in the log bounds.
+/// Checks the length of an encoded map or list of the trailer.
 fn bounded_map(bytes: &[u8], len_max: usize) -> Result<&[u8], PeerWireError> {
     let (len, _) = postcard::take_from_bytes::<usize>(bytes)?;
     if len <= len_max { Ok(bytes) } else { Err(PeerWireError::OutOfRange("trailer")) }
@@ -140,7 +156,7 @@ mod tests {
             ring: Some(ring::RingId(9)),
             read_points: [(ring::PartitionId(4), ReadPoint { recovery_id: 5, version: 6 })].into(),
             ttls: [(Key::new(b"k"), WriteTtl::Set(7))].into(),
-            started_us: None,
+            ..TxLogTrailer::default()
         };
         let reserving =
             TxLog { trailer: TxLogTrailer { started_us: Some(8), ..trailer.clone() }, ..log.clone() };
@@ -150,6 +166,23 @@ mod tests {
         for (bytes, log) in [(&released[..], log.clone()), (&extended, TxLog { trailer, ..log })] {
             assert_eq!(encode(&log), bytes);
             assert_eq!(decode(bytes), Ok(log));
+        }
+    }
+
+    #[test]
+    fn a_log_with_ranges_keeps_its_bytes_and_needs_no_key() {
+        use messages::listed::{ListedRange, ReadPoints};
+        let point = |id, recovery_id, version| (ring::PartitionId(id), ReadPoint { recovery_id, version });
+        let points = ReadPoints::earliest(vec![point(0, 0, 6), point(1, 2, 5)]);
+        let (asked, passed) = (store::collection::KeyRange::all(), store::collection::KeyRange::prefix(b"a"));
+        let mut log = TxLog::default();
+        log.trailer.ring = Some(ring::RingId(9));
+        log.record_range(ListedRange { asked, passed, points });
+        let bytes = [3, 0, 0, 0, 1, 9, 0, 0, 0, 1, 0, 2, 1, b'a', 1, 1, b'b', 3, 24, 1, 4];
+        assert_eq!(encode(&log), bytes);
+        assert_eq!(decode(&bytes), Ok(log));
+        for end in 1..bytes.len() {
+            assert!(decode(&bytes[..end]).is_err(), "a log of {end} bytes has lost its guard");
         }
     }
 

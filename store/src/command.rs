@@ -196,6 +196,11 @@ pub enum Command {
         /// Its places.
         places: Places,
     },
+    /// Like [`Action::Abort`], from the leader of the decision partition itself. Needs feature level 8.
+    Abort {
+        /// The transaction.
+        tx: TxId,
+    },
 }
 
 /// An operation that runs in a client session.
@@ -617,6 +622,7 @@ impl Command {
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
             | Command::FinishTx { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::RaiseVersions { .. }

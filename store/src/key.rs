@@ -16,6 +16,9 @@ pub const RESERVED: u8 = 0xff;
 pub const RING_COLLECTION: &[u8] = b"\xfering";
 /// The key of the ring's layout in its own collection. Unlike the other records there, it does not count as data.
 pub const LAYOUT_KEY: &[u8] = b"layout";
+/// A shared lock on this key flags the other locks of its holder as those of a transaction that has listed plain keys. The key
+/// itself never exists. Needs feature level 8.
+pub const LISTING_FLAG: &[u8] = b"\xfflisting";
 
 /// Keys up to this length are stored inline. With its length and its tag, such a key takes three words.
 const INLINE_MAX: usize = 22;

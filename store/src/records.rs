@@ -27,6 +27,7 @@ mod demotion;
 mod forgetting;
 mod history;
 pub mod joint;
+mod listings;
 mod locks;
 mod once;
 mod overwrites;
@@ -472,6 +473,7 @@ impl Records {
             }
             Command::FinishTx { tx, commits } => self.finish_tx(version, tx, *commits),
             Command::FinishPlaced { tx, places } => self.finish_placed(version, tx, places),
+            Command::Abort { tx } => return self.abort(tx),
             Command::ForgetDecision { tx } => {
                 self.decisions.remove(&(tx.session, tx.seq));
             }
@@ -603,15 +605,20 @@ impl Records {
                 .unwrap_or_else(|| self.conclude_once(version, conclusion)),
             Action::FenceOnce(ticket) => self.fence_once(version, ticket),
             Action::ConcludeJointly(_) => CommandResult::Aborted,
-            Action::Abort { tx } => match self.tx_status(tx) {
-                TxStatus::Committed => CommandResult::Committed,
-                TxStatus::Aborted => CommandResult::Aborted,
-                // Only the first decision counts, so this refuses a conclusion that is still on its way.
-                TxStatus::Pending => {
-                    self.decisions.insert((tx.session, tx.seq), Decision::Aborted);
-                    CommandResult::Aborted
-                }
-            },
+            Action::Abort { tx } => self.abort(tx),
+        }
+    }
+
+    /// Records the decision to abort, unless there is a decision. Returns the one that counts.
+    fn abort(&mut self, tx: &TxId) -> CommandResult {
+        match self.tx_status(tx) {
+            TxStatus::Committed => CommandResult::Committed,
+            TxStatus::Aborted => CommandResult::Aborted,
+            // Only the first decision counts, so this refuses a conclusion that is still on its way.
+            TxStatus::Pending => {
+                self.decisions.insert((tx.session, tx.seq), Decision::Aborted);
+                CommandResult::Aborted
+            }
         }
     }
 

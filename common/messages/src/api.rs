@@ -388,6 +388,10 @@ pub enum Failure {
     KeyReserved,
     /// Not applied: a commit has no point, or one of another partition than its collection's.
     PointUnfit,
+    /// Not applied: a transaction that has listed plain keys also reads or writes keys of a collection.
+    ListingWithItems,
+    /// Not applied: a transaction has listed too many ranges of plain keys.
+    TooManyRanges,
     /// Not applied: a retried transaction is still waiting for its turn at a key.
     Queued {
         /// With this as its age, the next attempt keeps its place.

@@ -41,6 +41,8 @@ pub enum Capability {
     SharedLogs,
     /// A transaction within one shared log is one entry.
     JointEntries,
+    /// A transaction lists and counts plain keys.
+    ListingTransactions,
     /// The events of a transaction record its places, from which a watch assembles whole transactions.
     WholeTransactions,
 }
@@ -64,6 +66,7 @@ impl Capability {
             | Self::ExpiringLeases
             | Self::HiddenMachines
             | Self::JointEntries
+            | Self::ListingTransactions
             | Self::NoBuiltInToken
             | Self::SharedLogs
             | Self::WholeTransactions => Need::Level(Level::L8),

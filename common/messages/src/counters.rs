@@ -66,6 +66,14 @@ pub struct Totals {
     pub wounds: u64,
     /// The same, because a transaction held its locks without making progress.
     pub stalled_aborts: u64,
+    /// The same, because a cut began while a transaction that had listed plain keys was undecided.
+    pub cut_aborts: u64,
+    /// Checks of listed ranges that this node has coordinated, and that have found them unchanged.
+    pub ranges_unchanged: u64,
+    /// Those that have ended in a conflict.
+    pub ranges_changed: u64,
+    /// Partitions whose check has failed at this leader only because it could not tell what had changed.
+    pub range_gaps: u64,
     /// Joint entries that this node proposed as a leader.
     pub joint_entries: u64,
     /// Joint commits that it declined, so that they took two phases.

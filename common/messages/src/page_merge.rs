@@ -60,6 +60,7 @@ impl PageMerge {
         self.page.count = self.page.count.saturating_add(part.count);
         self.page.plan.add(part.plan);
         self.page.loose.add(part.loose);
+        self.page.read_points.extend(part.read_points);
         self.add_folders(part.folders);
         self.page.found.reserve(part.found.len());
         for found in part.found {

@@ -13,6 +13,7 @@
 
 use crate::cut::ClientSnapshotId;
 use crate::find::Found;
+use crate::listed::ScanRole;
 use core::time::Duration;
 use filter::FilterSource;
 use filter::selector::Selector;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use store::Key;
 use store::collection::{KeyRange, PageBudget, RangeEnd};
+use store::transaction::commit_id::ReadPoint;
 use store::usage::Usage;
 
 /// The most keys in a [`ScanSpace::Named`].
@@ -137,13 +139,26 @@ pub struct Scan {
     pub at: At,
     /// The limits of the page. A value that alone exceeds the limit on bytes is left unresolved.
     pub budget: PageBudget,
+    /// Set if it is a part of a transaction.
+    pub role: Option<ScanRole>,
 }
 
 impl Scan {
     /// Lists the current keys of a range, in ascending order.
     pub fn new(space: ScanSpace, span: KeyRange, budget: PageBudget) -> Scan {
-        let (shows, at) = (Shows::Keys, At::Current);
-        Scan { space, span, order: None, is_reversed: false, filter: None, folders: None, shows, at, budget }
+        let (shows, at, role) = (Shows::Keys, At::Current, None);
+        Scan {
+            space,
+            span,
+            order: None,
+            is_reversed: false,
+            filter: None,
+            folders: None,
+            shows,
+            at,
+            budget,
+            role,
+        }
     }
 
     /// The collection that it reads, if any.
@@ -287,6 +302,7 @@ impl Scan {
         named
             + self.collection().map_or(0, bytes)
             + self.span.size_bytes()
+            + self.role.as_ref().map_or(0, ScanRole::size_bytes)
             + self.order.as_ref().map_or(0, |order| order.field.size_bytes() + order.ranks.size_bytes())
             + self.filter.as_deref().map_or(0, FilterSource::size_bytes)
             + self.folders.as_ref().map_or(0, |folders| bytes(&folders.prefix) + bytes(&folders.delimiter))
@@ -338,13 +354,17 @@ pub struct ScanPage {
     pub revision: Index,
     /// How the keys were found.
     pub plan: ScanPlan,
+    /// For [`ScanRole::Listing`], the position of each partition before it was read.
+    pub read_points: Vec<(PartitionId, ReadPoint)>,
 }
 
 impl ScanPage {
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         let folder_bytes: usize = self.folders.iter().map(|(name, _)| 24 + name.as_bytes().len()).sum();
-        folder_bytes + self.found.iter().map(|found| 16 + found.item.size_bytes()).sum::<usize>()
+        folder_bytes
+            + 10 * self.read_points.len()
+            + self.found.iter().map(|found| 16 + found.item.size_bytes()).sum::<usize>()
     }
 
     /// If some partitions may have measured keys beyond `next`, the bound at which `scan` has to end when it is

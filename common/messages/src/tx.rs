@@ -10,6 +10,7 @@
 //!
 //! Source: Scalaris' transaction log; `docs/design/transactions.md`.
 
+use crate::listed::ListedRange;
 use ring::{PartitionId, RingId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +80,9 @@ pub struct TxLogTrailer {
     /// The [`Turn::started_us`] of its reservations. It follows the other fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_us: Option<u64>,
+    /// The guards of the ranges that it has listed or counted. A log with any has a format of its own.
+    #[serde(skip)]
+    pub ranges: Vec<ListedRange>,
 }
 
 /// The place of a retried transaction among those that want the same keys.
@@ -215,6 +219,13 @@ impl TxLog {
             value: None,
             write: None,
         });
+    }
+
+    /// Drops the buffered writes and the failure, so that a commit of this log only checks what was read.
+    pub fn forget_writes(&mut self) {
+        self.entries.values_mut().for_each(|entry| entry.write = None);
+        self.trailer.ttls.clear();
+        self.failed = None;
     }
 
     /// The keys with a buffered write, in order.

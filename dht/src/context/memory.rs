@@ -69,7 +69,7 @@ pub(crate) struct MemoryState {
     pub(crate) history_bytes_max: Option<usize>,
     /// Whether the writes that add data have to wait, because the process is larger than its limit.
     pub(crate) is_growth_paused: bool,
-    /// Whether any node has asked this one for changed keys, for a watch or an incremental backup.
+    /// Whether any node has asked this one for changed keys, for a watch, an incremental backup or a transaction that lists.
     pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,

@@ -181,7 +181,7 @@ fn is_draining(replicas: &Replicas, LedPartition { id, last }: LedPartition) -> 
 
 /// Pins one partition, and adds its locks and commit decisions to `pins`. A partition that cannot be pinned is left out.
 fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPartitions>) {
-    if !p.log.is_leader() || p.records.is_restoring() {
+    if !p.log.is_leader() || p.records.is_restoring() || p.has_undecided_listing() {
         return;
     }
     let (partition, index) = (p.id, p.log.chosen());
@@ -214,7 +214,7 @@ impl CutParticipant {
         // raises the memory limit of those logs. It is set even if this node leads nothing, since it may lead by then.
         ctx.memory.is_watched |= is_link;
         let leading = replicas.iter().filter(|p| p.log.is_leader());
-        let led: Vec<_> = leading.map(|p| LedPartition { id: p.id, last: p.log.last() }).collect();
+        let mut led: Vec<_> = leading.map(|p| LedPartition { id: p.id, last: p.log.last() }).collect();
         if led.is_empty() {
             return send(ctx, coordinator, CutMessage::Pinned(cut, CutPins::default()));
         }
@@ -228,11 +228,16 @@ impl CutParticipant {
             self.drop_cut(ctx, replicas, abandoned);
         }
         let until = ctx.now + hold;
-        for partition in &led {
+        for partition in &mut led {
             let Some(p) = replicas.get_mut(partition.id) else { continue };
+            p.abort_listings(ctx);
             p.begin_hold(hold_id(cut), until);
             if matches!(purpose, CutPurpose::Link { postpones_moves: true }) {
                 p.postpone_moves(ctx, until);
+            }
+            if p.log.last() > partition.last {
+                partition.last = p.log.last();
+                replicas.mark_unsent(partition.id);
             }
         }
         if is_link {

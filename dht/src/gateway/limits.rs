@@ -55,6 +55,9 @@ pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionI
         ScanSpace::Collection { name, .. } => Some(ctx.partition(name)),
         ScanSpace::Plain | ScanSpace::Named(_) | ScanSpace::Collections => None,
     };
+    if scan.role.is_some() && !ctx.ring_has(Capability::ListingTransactions) {
+        return Err(Failure::UpgradeNotFinished);
+    }
     let is_understood = ctx.ring_has(Capability::Scan)
         || (has_previous_form(scan)
             && if partition.is_some() { FindQuery::of(scan).is_some() } else { can_sweep(scan) });

@@ -29,10 +29,12 @@ use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
 use crate::stale::{self, Components, freshness};
 use crate::sweep::scan::Asker;
+use crate::sweep::{CheckStep, SweepCaller};
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::collections::{QueryData, QueryResult};
 use messages::greeting::Greeting;
+use messages::listed::ScanRole;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use messages::previous_scans::Dialect;
 use messages::scan::{At, ScanPage};
@@ -187,6 +189,9 @@ impl DhtNode {
             Message::EndTurn { started_us, partitions } => {
                 for (id, end) in partitions {
                     self.replicas.change(id, |p| p.end_turn(ctx, started_us, end));
+                }
+                if ctx.reserved_ranges.end(started_us) {
+                    self.tx_recovery.grant_waiting_writes(ctx, &mut self.replicas);
                 }
             }
 
@@ -344,6 +349,14 @@ impl DhtNode {
             At::Snapshot(_) | At::Current => self.replicas.on_keys_swept(ctx),
             At::Stale(_) => {}
         }
+        if let Some(ScanRole::Listing(reservation)) = &asker.request.scan.role {
+            // The check of the range will read the change logs.
+            ctx.memory.is_watched = true;
+            if let Some(reservation) = reservation {
+                ctx.reserved_ranges.add(ctx.now, &ctx.config, reservation);
+                self.tx_recovery.schedule_range_expiry(ctx);
+            }
+        }
         self.finds.sweep_parts.begin(ctx, &mut self.replicas, asker);
     }
 
@@ -431,6 +444,13 @@ impl DhtNode {
         } else if let Some(partition) = self.ctx.lock_waits.pop() {
             // A request has begun to wait for a lock, whose holder may have to be aborted.
             self.tx_recovery.on_lock_wait(&self.ctx, partition);
+        } else if let Some(step) = self.ctx.range_checks.pop_front() {
+            match step {
+                CheckStep::Begin(job, scan) => self.begin_sweep(SweepCaller::Coordinator(job), *scan),
+                CheckStep::Ended(job, reply) => {
+                    self.tx.on_swept(&mut self.ctx, &mut self.gateway, job, *reply)
+                }
+            }
         } else if let Some(output) = self.ctx.members.poll_output() {
             self.drain_member_outputs(output);
         } else {

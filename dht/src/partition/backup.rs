@@ -54,12 +54,13 @@ impl Partition {
     /// Starts a hold, and pins the state once all earlier proposals are applied.
     pub(super) fn begin_pin(
         &mut self,
-        ctx: &Context,
+        ctx: &mut Context,
         caller: AttemptCaller,
         id: PinId,
         hold_ms: u32,
     ) -> AttemptEffect {
         let until = ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
+        self.abort_listings(ctx);
         self.begin_hold(id, until);
         // A later round means that an earlier cut of this backup has failed.
         if id.round > 0 {

@@ -10,8 +10,10 @@
 //! T's status. If T has committed, the read returns 2. If T is pending, it returns 1, unless its caller has
 //! asked to wait for the outcome. If T has aborted, it returns 1 once the lock is released.
 //!
-//! Invariant: a read that meets a write intent returns the old value only if the transaction was still
-//! undecided after the read arrived, or once the log has dropped the intent.
+//! Invariants:
+//! 1. A read that meets a write intent returns the old value only if the transaction was still undecided
+//!    after the read arrived, or once the log has dropped the intent.
+//! 2. If that transaction has listed plain keys, the read always waits for its decision.
 
 use super::{AttemptCaller, Partition};
 use crate::context::Context;
@@ -53,7 +55,7 @@ impl Partition {
         let writer = if state.is_write_locked() { state.lock.map(|lock| lock.tx) } else { None };
         let status = match writer {
             Some(tx) if self.is_committing(tx) => TxStatus::Committed,
-            Some(tx) if tx.partition != self.id => {
+            Some(tx) if tx.partition != self.id || self.records.is_listing(tx) => {
                 // This makes `txn::recovery` look at the partition, and ask for the status.
                 ctx.lock_waits.push(self.id);
                 return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
@@ -121,8 +123,9 @@ impl Partition {
     /// transaction, which may then have the blocker aborted.
     pub(crate) fn blockers_of_reads(&self) -> BTreeMap<TxId, bool> {
         let mut blockers: BTreeMap<TxId, bool> = self.awaited_holders().map(|tx| (tx, false)).collect();
-        for BlockedRead { read, tx, .. } in &self.pending.blocked {
-            let is_older = read.started_us.is_some() && read.started_us < self.records.started_us(tx);
+        let of_keys = self.pending.blocked.iter().map(|blocked| (&blocked.tx, blocked.read.started_us));
+        for (tx, started_us) in of_keys.chain(self.blockers_of_scans()) {
+            let is_older = started_us.is_some() && started_us < self.records.started_us(tx);
             *blockers.entry(*tx).or_default() |= is_older;
         }
         blockers
@@ -140,12 +143,17 @@ impl Partition {
         (status, places): (TxStatus, Option<Places>),
         checked_at: Time,
     ) {
+        if tx.partition == self.id && status == TxStatus::Committed {
+            // The conclusion replaces the intents here, with another version. Only a deposed leader can still have them.
+            return;
+        }
         // While the transaction is pending, the old value is correct, but a caller that waits for locks wants the outcome. The
         // status says nothing about a read that arrived after the check began.
+        let is_listing = self.records.is_listing(tx);
         let is_answerable = |blocked: &mut BlockedRead| {
             let tells_value = match status {
                 TxStatus::Committed => true,
-                TxStatus::Pending => !blocked.caller.waits_for_locks,
+                TxStatus::Pending => !blocked.caller.waits_for_locks && !is_listing,
                 TxStatus::Aborted => false,
             };
             blocked.tx == tx && blocked.since < checked_at && tells_value
@@ -181,6 +189,7 @@ impl Partition {
 
     /// Rejects the reads that have waited for `wait_max`.
     pub(crate) fn reject_late_reads(&mut self, ctx: &mut Context, wait_max: Duration) {
+        self.end_late_scans(ctx, wait_max);
         let now = ctx.now;
         for blocked in self.pending.blocked.extract_if(.., |blocked| now.since(blocked.since) > wait_max) {
             blocked.caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));

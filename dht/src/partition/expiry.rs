@@ -322,6 +322,7 @@ impl Partition {
             | Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::OverridePlacement { .. }
@@ -362,6 +363,7 @@ impl Partition {
             | Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::OverridePlacement { .. }

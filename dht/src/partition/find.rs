@@ -63,7 +63,8 @@ impl Partition {
         } else if ctx.find_turns.len() >= FINDS_MAX {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         }
-        let reader = Reader::new(Scan { at: At::Current, budget: limited(ctx, scan.budget), ..scan });
+        let mut reader = Reader::new(Scan { at: At::Current, budget: limited(ctx, scan.budget), ..scan });
+        reader.note_read_point(self);
         let find = RunningFind { reader, filter: CompiledFilter::default(), dialect, began: ctx.now };
         self.pending.finds.push_back((caller, find));
         ctx.find_turns.push_back(self.id);

@@ -197,7 +197,7 @@ impl Partition {
         // Items have no locks, so they matter only while something waits or is reserved.
         let items_matter = !self.pending.locks.waiting.is_empty() || !self.pending.reservations.is_empty();
         let written_items = if items_matter { self.written_names(ctx, &action) } else { Vec::new() };
-        if self.skips_lock_queue(&action, &written_items) {
+        if self.skips_lock_queue(ctx, &action, &written_items) {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
         let seniority = self.assign_seniority(ctx, &action);
@@ -221,12 +221,13 @@ impl Partition {
 
     /// Whether an action is proposed without a look at the queue. A step of a commit never is, because `grant` has to put
     /// the leader's clock into its entry. Only such a step has `accesses`: its keys, and its transaction's start and clock.
-    fn skips_lock_queue(&self, action: &Action, written_items: &[KeyRange]) -> bool {
+    fn skips_lock_queue(&self, ctx: &Context, action: &Action, written_items: &[KeyRange]) -> bool {
         let queue = &self.pending.locks;
         let is_idle = queue.waiting.is_empty()
             && queue.proposed.is_empty()
             && self.records.has_no_locks()
-            && self.pending.reservations.is_empty();
+            && self.pending.reservations.is_empty()
+            && ctx.reserved_ranges.is_empty();
         let writes_one_key = matches!(action, Action::Change { .. });
         let has_nothing_to_wait_for =
             action.locks().next().is_none() && action.accesses().is_none() && written_items.is_empty();
@@ -238,7 +239,7 @@ impl Partition {
     fn assign_seniority(&mut self, ctx: &mut Context, action: &Action) -> Seniority {
         let queue = &mut self.pending.locks;
         let accesses = action.accesses();
-        queue.raise_clock(self.records.clock_us());
+        queue.raise_clock(self.records.clock_us().max(ctx.reserved_ranges.clock_us));
         queue.raise_clock(accesses.map_or(0, |accesses| accesses.clock_us));
         ctx.tx_clock.observe(ctx.now, queue.clock_us);
         // A request outside a transaction has no start, and counts as the youngest (invariant 2).
@@ -311,6 +312,7 @@ impl Partition {
     pub(crate) fn has_lock_waits(&self) -> bool {
         !self.pending.locks.waiting.is_empty()
             || !self.pending.blocked.is_empty()
+            || !self.pending.blocked_scans.is_empty()
             || self.has_reservations()
             || self.awaited_holders().next().is_some()
     }
@@ -410,6 +412,7 @@ impl Partition {
     /// retried transactions that have waited to reserve those keys.
     pub(crate) fn grant_locks(&mut self, ctx: &mut Context) {
         self.pending.locks.wake_claims();
+        self.resume_scans(ctx);
         self.propose_unblocked(ctx);
         self.begin_turns(ctx);
     }

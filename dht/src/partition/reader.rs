@@ -180,6 +180,14 @@ impl Reader {
         &self.scan
     }
 
+    /// Adds the position of a replica to the page of a transaction's listing. This must precede the first slice.
+    #[inline]
+    pub(crate) fn note_read_point(&mut self, replica: &Partition) {
+        if self.scan.role.is_some() {
+            self.page.read_points.push((replica.id, replica.records.read_point(replica.log.chosen())));
+        }
+    }
+
     fn is_full(&self) -> bool {
         let PageBudget { keys_max, bytes_max } = self.scan.budget;
         let entries = to_u64(self.page.found.len());

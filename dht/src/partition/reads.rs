@@ -230,6 +230,7 @@ impl Partition {
                 let page = self.query_keys(ctx, &query);
                 caller.respond(ctx, AttemptResult::Keys(page));
             }
+            ReadTarget::Find(scan, _) if scan.role.is_some() => self.scan_for_transaction(ctx, caller, *scan),
             ReadTarget::Find(scan, dialect) => self.begin_find(ctx, caller, *scan, dialect),
             ReadTarget::Query(collection, query) => self.answer_query(ctx, caller, collection, *query, false),
             ReadTarget::LoggedRenewal(collection, query) => {
@@ -266,6 +267,10 @@ impl Partition {
             }
 
             // Reads for backups and restores.
+            // The gateway asks again, and `begin_pin` then logs the abort.
+            ReadTarget::Pin(_) if self.has_undecided_listing() => {
+                caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+            }
             ReadTarget::Pin(id) => {
                 let result = self.pin(ctx, id);
                 caller.respond(ctx, backup(result));

@@ -199,14 +199,19 @@ impl Reservations {
         self.len == 0
     }
 
-    /// Whether a reservation of the key delays a write.
+    /// Whether a reservation of a plain key, or of a range with it, delays a write.
     pub(super) fn delays(&self, ctx: &Context, key: &Key, write: WaitingWrite) -> bool {
+        let is_in_range =
+            || ctx.reserved_ranges.last_before(key, write.started_us, write.is_overdue).is_some();
         self.queues.get(key).is_some_and(|queue| queue.delays(ctx, write))
+            || ((write.is_commit || !write.is_overdue) && is_in_range())
     }
 
     /// The start of the youngest transaction before `before_us` that has a long turn at the key.
     pub(super) fn long_turn(&self, ctx: &Context, key: &Key, before_us: u64) -> Option<u64> {
-        self.queues.get(key)?.long_turns(ctx, before_us).max()
+        let needs_long_turn = true;
+        let at_key = self.queues.get(key).and_then(|queue| queue.long_turns(ctx, before_us).max());
+        at_key.max(ctx.reserved_ranges.last_before(key, before_us, needs_long_turn))
     }
 
     /// Whether a reservation of any key of a range, by its name or by a prefix, delays a write.

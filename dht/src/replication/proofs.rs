@@ -135,6 +135,14 @@ impl LeadershipProofs {
         LeadershipProofs { awaited, check_id, retry_at }
     }
 
+    /// Makes each proof also wait for the entries that are proposed, but not sent yet.
+    pub(crate) fn await_proposals(&mut self, replicas: &Replicas) {
+        for awaited in &mut self.awaited {
+            awaited.after =
+                awaited.after.max(replicas.get(awaited.id).map_or(0, |replica| replica.log.last()));
+        }
+    }
+
     /// The number of partitions that are left.
     pub(crate) fn count(&self) -> usize {
         self.awaited.len()

@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::partition::Partition;
 use crate::partition::candidates::{CompiledFilter, STEP_WORK_BYTES};
 use crate::partition::find::{HELD_BYTES_MAX, TIME_MAX};
+use crate::partition::ranges::{RangeVerdict, page_of_change};
 use crate::partition::reader::{PLAIN_WEIGHT, Reader};
 use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
@@ -23,6 +24,7 @@ use crate::stale::replica;
 use core::hint::black_box;
 use core::time::Duration;
 use messages::find::Found;
+use messages::listed::ScanRole;
 use messages::message::Message;
 use messages::options::Options;
 use messages::page_merge::PageMerge;
@@ -100,7 +102,12 @@ impl Unread {
                 // The gateway reads the others separately, and retries until they are ready.
                 let is_ready = |p: &&Partition| p.log.is_leader() && is_wanted(p) && !p.is_catching_up(ctx);
                 let ready: PartitionSet = replicas.iter().filter(is_ready).map(|p| p.id).collect();
-                Unread::Led(LeadershipProofs::begin(ctx, replicas, caller, |p| ready.contains(p.id)))
+                let mut proofs = LeadershipProofs::begin(ctx, replicas, caller, |p| ready.contains(p.id));
+                if let Some(ScanRole::Listing(_)) = request.scan.role {
+                    // A write that is applied just after the listing would make its transaction conflict.
+                    proofs.await_proposals(replicas);
+                }
+                Unread::Led(proofs)
             }
         }
     }
@@ -205,6 +212,16 @@ impl SweepPart {
                     .into_iter()
                     .for_each(|p| self.list_collections(p, work_left));
                 continue;
+            } else if let Some(ScanRole::Check(check)) = &self.asker.request.scan.role {
+                let Some(id) = self.unread.pop(ctx, replicas, &mut self.age) else { return };
+                match replicas.for_scan(id, At::Current).map(|p| p.check_ranges(ctx, check, work_left)) {
+                    Some(RangeVerdict::Unchanged) => {}
+                    Some(RangeVerdict::Changed(key)) => self.merge.add(page_of_change(key)),
+                    // The gateway checks the partition separately, where it can wait.
+                    Some(RangeVerdict::Awaits(_)) | None => continue,
+                }
+                self.covered.insert(id);
+                continue;
             }
             let Some(group) = self.current.take().or_else(|| self.next_group(ctx, replicas, *work_left))
             else {
@@ -233,7 +250,9 @@ impl SweepPart {
         while ids.len() <= further_max
             && let Some(id) = self.unread.pop(ctx, replicas, &mut self.age)
         {
-            if replicas.for_scan(id, scan.at).is_some() {
+            // A transaction's listing leaves out a partition in which it has to wait. The gateway reads that separately.
+            let must_wait = |p: &Partition| scan.role.is_some() && p.has_intent_in(&scan.span);
+            if replicas.for_scan(id, scan.at).is_some_and(|p| !must_wait(p)) {
                 ids.push(id);
             }
         }
@@ -242,7 +261,14 @@ impl SweepPart {
         let least = self.merge.partition_budget(self.partition_count).keys_max;
         let keys_max = if scan.is_search() { least } else { expected.max(least).min(scan.budget.keys_max) };
         let scan = Scan { budget: PageBudget { keys_max, ..scan.budget }, ..scan.clone() };
-        (!ids.is_empty()).then(|| Group { ids, reader: Reader::new(scan) })
+        if ids.is_empty() {
+            return None;
+        }
+        let mut reader = Reader::new(scan);
+        if reader.scan().role.is_some() {
+            ids.iter().filter_map(|id| replicas.get(*id)).for_each(|p| reader.note_read_point(p));
+        }
+        Some(Group { ids, reader })
     }
 
     /// Reads one slice of a group. If one of its replicas can no longer be read, the reply leaves out the group.

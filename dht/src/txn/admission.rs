@@ -21,6 +21,7 @@ use crate::replication::Replicas;
 use messages::api::{Denial, Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
 use messages::compat::Capability;
+use messages::listed::LISTED_RANGES_MAX;
 use messages::tx::TxLog;
 use std::collections::BTreeSet;
 use store::collection::Txn;
@@ -45,6 +46,11 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
             return Some(Failure::ValueTooLong { size_bytes, limit_bytes: config.value_bytes_max });
         }
     }
+    if (request.log.has_ranges() || !request.listed_prefixes.is_empty())
+        && let Some(failure) = check_listings(ctx, request)
+    {
+        return Some(failure);
+    }
     let keys_max = config.transaction_keys_max;
     let mut keys = request.keys_len();
     // `keys_len` counts a key again for each step that uses it. Only a call that seems too large pays for an exact count.
@@ -55,6 +61,25 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     let mut changes = request.steps.iter().filter_map(|step| step.change.as_ref());
     let too_new = changes.find_map(|change| limits::check_feature_level(ctx.peers.feature_level, change));
     too_new.or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
+}
+
+/// The reason to reject a call of a transaction that lists plain keys, if there is one.
+fn check_listings(ctx: &Context, request: &TxRequest) -> Option<Failure> {
+    let ranges = &request.log.trailer.ranges;
+    // The transaction takes effect before its conclusion, and nothing keeps the collection's keys as they are until then.
+    let has_items = |part: &CollectionPart| {
+        part.edit.is_some() || !part.reads.is_empty() || part.ranges().next().is_some()
+    };
+    if !ctx.ring_has(Capability::ListingTransactions) {
+        return Some(Failure::UpgradeNotFinished);
+    } else if request.collection().is_some_and(has_items) {
+        return Some(Failure::ListingWithItems);
+    } else if ranges.len() > LISTED_RANGES_MAX {
+        return Some(Failure::TooManyRanges);
+    }
+    let mut spans = ranges.iter().flat_map(|range| [&range.asked, &range.passed]);
+    let too_long = spans.find_map(|span| limits::range_too_long(&ctx.config, span));
+    too_long.or_else(|| request.listed_prefixes.iter().find_map(|key| limits::key_too_long(&ctx.config, key)))
 }
 
 /// Completes a commit that has `request.once`: derives its point from the log if the client has sent none, and adapts its part
@@ -98,13 +123,18 @@ fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
     }
     let TxLog { entries, trailer, .. } = &request.log;
     let ring = trailer.ring?;
-    let first_written = request.possible_writes().filter(|key| entries.contains_key(*key)).min();
-    let deciding_key = first_written.or(entries.keys().next())?;
+    // A listing has read in every partition.
+    let has_point = |key: &&Key| request.log.has_ranges() || entries.contains_key(*key);
+    let first_written = request.possible_writes().filter(has_point).min();
+    let first_listed = trailer.ranges.first().map(|range| &range.passed.from);
+    let deciding_key = first_written.or(entries.keys().next()).or(first_listed)?;
     let partition = ctx.partition(deciding_key);
-    let position = match trailer.read_points.get(&partition) {
-        Some(position) => *position,
+    let position = match request.log.read_point(partition) {
+        Some(position) => position,
         // Another ring may have other partitions. Its point is refused anyway, so any position will do.
-        None if Some(ring) != ctx.ring => *trailer.read_points.values().next()?,
+        None if Some(ring) != ctx.ring => {
+            trailer.read_points.values().next().copied().or(request.log.read_point(ring::PartitionId(0)))?
+        }
         None => return None,
     };
     Some(CommitPoint { ring, partition, position, started_us: None })

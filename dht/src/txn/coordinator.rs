@@ -18,7 +18,7 @@
 //! knows nothing of nodes or time. This file starts a run, passes each round's results to its `Stage`, and
 //! ends the run. The stages are in the submodules: `fetching` runs a round of reads, `reading` reads without
 //! locks, `plan` says what to ask of each partition, and `locking` and `deciding` are the two phases of the
-//! commit. `kind` tells the kinds of commits apart.
+//! commit. `ranges` checks what the transaction has listed, and `kind` tells the kinds of commits apart.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -48,6 +48,7 @@ mod locking;
 mod once;
 mod placing;
 mod plan;
+mod ranges;
 mod reading;
 mod resolving;
 
@@ -61,6 +62,7 @@ use fetching::{Fetch, Fetched};
 use kind::CommitKind;
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
+use messages::scan::Scan;
 use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
 use placing::Placing;
@@ -82,6 +84,10 @@ pub(super) enum CoordinatorOutput {
     AllocateId,
     /// Reserve memory, so that the values of this round may have this size in total, and report the result.
     Reserve(usize),
+    /// Check the ranges with this sweep, and report its result.
+    Sweep(Box<Scan>),
+    /// Count a check of the ranges that has ended.
+    Checked { has_changed: bool },
     /// Reply to the client.
     Reply(Reply),
     /// Reply that the commit was not applied, unless another sending of it was.
@@ -97,6 +103,8 @@ pub(super) enum CoordinatorOutput {
 /// What the current round of a run is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
+    /// Waiting for the turn at the prefixes that the call is going to list.
+    Queueing,
     /// Reading keys without locks.
     Reading,
     /// Reading the same keys again, to validate the previous reads.
@@ -111,6 +119,8 @@ enum Stage {
     WritingIntents,
     /// Checking that a transaction without writes still holds its locks.
     Confirming,
+    /// Checking that the listed ranges are unchanged.
+    Checking,
     /// The second phase of the commit: logging the conclusion.
     Deciding,
     /// Forcing a decision, because the outcome of the commit is unknown.
@@ -184,6 +194,8 @@ pub(super) struct Coordinator {
     fetch: Option<Fetch>,
     /// The keys to report if a repeated commit turns out not to be applied.
     conflict_keys: Vec<Key>,
+    /// The check of the listed ranges, once it has begun.
+    range_check: Option<Box<ranges::Check>>,
 
     // The commit, starting with the partitions that have its keys.
     participants: Vec<Participant>,
@@ -230,6 +242,7 @@ impl Coordinator {
             results: None,
             fetch: None,
             conflict_keys: Vec::new(),
+            range_check: None,
             participants: Vec::new(),
             decider: PartitionId(0),
             tx: None,
@@ -266,11 +279,17 @@ impl Coordinator {
             // A new key has no version in the log whose change would stop a second application. So the steps are not executed
             // again, and the run only finds out what became of the earlier sendings.
             self.resolve();
+        } else if let (Some(turn), false) = (self.call.turn, request.reserved_prefixes.is_empty()) {
+            self.queue_for_prefixes(turn);
         } else if self.locks_before_reading() {
             self.lock();
         } else {
-            self.read(Stage::Reading, self.log.keys_to_read(&request.steps));
+            self.read_new_keys();
         }
+    }
+
+    fn read_new_keys(&mut self) {
+        self.read(Stage::Reading, self.log.keys_to_read(&self.call.request.steps));
     }
 
     /// Whether the run begins with locks, so that the keys which it reads under them cannot conflict.
@@ -319,8 +338,8 @@ impl Coordinator {
     /// The phase under which a transaction's report lists the current stage. `None` once the run has an outcome.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
-            Stage::Reading => TxPhase::Read,
-            Stage::Validating | Stage::ReadingLocked => TxPhase::Validate,
+            Stage::Queueing | Stage::Reading => TxPhase::Read,
+            Stage::Validating | Stage::ReadingLocked | Stage::Checking => TxPhase::Validate,
             Stage::AllocatingId | Stage::Locking | Stage::WritingIntents => TxPhase::Lock,
             // Without an id, the commit has taken no locks, and is a single entry.
             Stage::Deciding if self.tx.is_none() => TxPhase::Install,
@@ -364,6 +383,8 @@ impl Coordinator {
         let only_result = |mut round: Round| round.pop().expect("the round has one operation").1;
         let handled = match self.stage {
             Stage::Locking | Stage::WritingIntents => self.on_locked(round),
+            Stage::Queueing => self.on_queued(&only_result(round)),
+            Stage::Checking => self.on_partitions_checked(round),
             Stage::Confirming => self.on_confirmed(&only_result(round)),
             Stage::Deciding if self.is_joint => self.on_decided_jointly(only_result(round)),
             Stage::Deciding => self.on_decided(only_result(round)),
@@ -389,6 +410,8 @@ impl Coordinator {
             Stage::AllocatingId
             | Stage::Locking
             | Stage::WritingIntents
+            | Stage::Queueing
+            | Stage::Checking
             | Stage::Confirming
             | Stage::Deciding
             | Stage::Aborting
@@ -443,7 +466,9 @@ impl Coordinator {
     }
 
     /// Ends a run that was aborted, or that has waited too long for these keys.
-    fn on_interrupted(&mut self, keys: Vec<Key>) {
+    fn on_interrupted(&mut self, mut keys: Vec<Key>) {
+        // The flag of a transaction that lists is no key of its client.
+        keys.retain(|key| !key.is_reserved());
         if self.is_repetition() {
             // An earlier sending may have committed, so the run finds that out instead of trying again.
             self.on_conflict(keys, OtherSendings::MayStillCommit)
@@ -466,6 +491,9 @@ impl Coordinator {
 
     /// Replies to a call that has executed its steps and has nothing to write.
     fn end_without_writes(&mut self) {
+        if self.has_unchecked_ranges() {
+            return self.check_ranges(Coordinator::end_without_writes);
+        }
         let outcome = if !self.call.request.commit {
             TxOutcome::Open
         } else if let Some(key) = &self.log.failed {
@@ -480,7 +508,8 @@ impl Coordinator {
     fn take_log_for_client(&mut self) -> TxLog {
         let mut log = core::mem::take(&mut self.log);
         // A log without reads is valid in any ring.
-        log.trailer.ring = if log.entries.is_empty() { None } else { self.ring };
+        let lists = log.has_ranges() || !self.call.request.listed_prefixes.is_empty();
+        log.trailer.ring = if log.entries.is_empty() && !lists { None } else { self.ring };
         // The transaction keeps its age in later calls.
         log.trailer.started_us = log.trailer.started_us.or(self.call.turn.map(|turn| turn.started_us));
         // Large values from earlier calls are left out, so that the log stays small.
@@ -513,6 +542,7 @@ impl Coordinator {
             edited: self.edited.take(),
             next_point: self.next_point(),
             point_lifetime: self.point_lifetime,
+            turn: self.call.turn,
         });
         if is_denial {
             self.deny(reply, OtherSendings::MayStillCommit);

@@ -26,6 +26,8 @@ pub(super) const READS_IN_FLIGHT_MAX: usize = 2048;
 pub(super) const STEP_VALUE_BYTES: usize = 1 << 10;
 /// The same, but charged once for each call, on top of its steps.
 pub(super) const CALL_VALUE_BYTES: usize = 16 << 10;
+/// The most partitions that a commit asks at once, of those that the sweep of its ranges has left out.
+pub(super) const CHECKS_IN_FLIGHT_MAX: usize = 16;
 /// The memory for a key in the transaction's record of reads and writes, its copies and its operation, without the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 1 << 10;
 /// The same for an *item*, a key of a collection (an etcd-style key space) that the client has read. It needs no operation, and is
@@ -55,9 +57,14 @@ impl Charge {
         let key_bytes: usize = request.keys().map(|key| KEY_OVERHEAD_BYTES + key.as_bytes().len()).sum();
         let reads = request.collection().into_iter().flat_map(|part| &part.reads);
         let item_bytes: usize = reads.map(|(key, _)| ITEM_OVERHEAD_BYTES + key.as_bytes().len()).sum();
+        let checks = if request.commit && request.log.has_ranges() { CHECKS_IN_FLIGHT_MAX } else { 0 };
         Charge {
-            bytes: key_bytes + item_bytes + CALL_VALUE_BYTES + STEP_VALUE_BYTES * request.steps.len(),
-            operations: request.keys_len().min(READS_IN_FLIGHT_MAX),
+            bytes: key_bytes
+                + item_bytes
+                + request.log.range_bytes()
+                + CALL_VALUE_BYTES
+                + STEP_VALUE_BYTES * request.steps.len(),
+            operations: request.keys_len().min(READS_IN_FLIGHT_MAX).max(checks),
             only_reads: (request.commit || request.is_read_only) && !request.may_write_any_key(),
         }
     }

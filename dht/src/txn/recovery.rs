@@ -225,6 +225,18 @@ impl TxRecovery {
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
     }
 
+    /// Sets the timer for the next reserved range that expires.
+    pub(crate) fn schedule_range_expiry(&mut self, ctx: &Context) {
+        ctx.reserved_ranges.next_expiry().into_iter().for_each(|at| self.schedule(at));
+    }
+
+    /// Lets the writes proceed that have waited for a reserved range, which may be in any partition.
+    pub(crate) fn grant_waiting_writes(&self, ctx: &mut Context, replicas: &mut Replicas) {
+        for id in &self.contended {
+            replicas.change(*id, |replica| replica.grant_locks(ctx));
+        }
+    }
+
     fn schedule(&mut self, at: Time) {
         self.next_check = Some(self.next_check.map_or(at, |earlier| earlier.min(at)));
     }
@@ -252,6 +264,10 @@ impl TxRecovery {
             return;
         }
         self.next_check = None;
+        if ctx.reserved_ranges.expire(ctx.now) {
+            self.grant_waiting_writes(ctx, replicas);
+        }
+        self.schedule_range_expiry(ctx);
         let mut due = core::mem::take(&mut self.contended);
         if self.next_survey.take_if(|at| *at <= ctx.now).is_some() {
             due.extend(core::mem::take(&mut self.surveyed).iter());
@@ -286,7 +302,7 @@ impl TxRecovery {
         id: PartitionId,
         holders: &mut BTreeMap<TxId, TrackedTx>,
     ) -> bool {
-        if replicas.get(id).is_some_and(Partition::has_reservations) {
+        if !ctx.reserved_ranges.is_empty() || replicas.get(id).is_some_and(Partition::has_reservations) {
             replicas.change(id, |replica| replica.expire_reservations(ctx));
         }
         let Some(replica) = replicas.get_mut(id).filter(|replica| replica.log.is_leader()) else {

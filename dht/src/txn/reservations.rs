@@ -24,6 +24,8 @@ use messages::message::Message;
 use messages::tx::{Pace, Turn, TurnEnd};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
+use store::Key;
+use store::key::LISTING_FLAG;
 use store::transaction::once::CollectionPart;
 
 /// The *head start*: for each of its keys, a transaction counts as older by this time plus a round trip. It thereby precedes
@@ -37,13 +39,21 @@ const TURN_DURATION_PER_KEY: Duration = Duration::from_millis(1);
 const TURN_ROUNDS: u32 = 16;
 /// It also lasts for this many times the transaction's last run, which shows how slow its client and the nodes are.
 const TURN_RUNS: u32 = 2;
+/// A range of plain keys counts as this many keys, so that its head start exceeds that of any commit.
+const KEYS_PER_RANGE: usize = 16;
+
+/// The collection whose queues of prefixes serve the ranges of plain keys. No client can have one of this name.
+pub(super) fn range_queues() -> Key {
+    Key::new(LISTING_FLAG)
+}
 
 /// The turn of a call, or `None` if it reserves no keys. `clock_us` is its arrival by the coordinators' clock.
 pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<Turn> {
-    if request.reserved_keys.is_empty() {
+    if request.reserved_keys.is_empty() && request.reserved_prefixes.is_empty() {
         return None;
     }
-    let turn = new_turn(ctx, request.keys_len(), request.conflicts, request.pace, clock_us);
+    let keys = request.keys_len() + KEYS_PER_RANGE * request.reserved_prefixes.len();
+    let turn = new_turn(ctx, keys, request.conflicts, request.pace, clock_us);
     Some(Turn { started_us: request.log.trailer.started_us.unwrap_or(turn.started_us), ..turn })
 }
 
@@ -85,6 +95,14 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     let mut ends = BTreeMap::new();
     ends.extend(request.keys().map(|key| (ctx.partition(key), TurnEnd::Reader)));
     ends.extend(request.possible_writes().map(|key| (ctx.partition(key), TurnEnd::Writer)));
+    if request.log.has_ranges() || !request.reserved_prefixes.is_empty() {
+        let end = if request.may_write() { TurnEnd::Writer } else { TurnEnd::Reader };
+        ends.insert(ctx.partition(&range_queues()), end);
+        // Every node has reserved the ranges.
+        for node in ctx.members.in_ring().map(|member| member.node).collect::<Vec<_>>() {
+            ctx.send(node, Message::EndTurn { started_us, partitions: Vec::new() });
+        }
+    }
     end_turn(ctx, gateway, started_us, ends);
 }
 

@@ -96,6 +96,8 @@ fn failure_status(failure: &Failure) -> Status {
         Failure::KeyTooLong { .. } | Failure::ValueTooLong { .. } => Status::invalid_argument(TOO_LARGE),
         Failure::KeyReserved
         | Failure::PointUnfit
+        | Failure::ListingWithItems
+        | Failure::TooManyRanges
         | Failure::UpgradeNotFinished
         | Failure::TooMuchEdited { .. }
         | Failure::TooMuchRead { .. }

@@ -307,6 +307,14 @@ impl Caller {
             let key = key.as_bytes();
             self.authorize(if writes { Permission::Write(key) } else { Permission::Read(key) })?;
         }
+        // A conflict names changed keys of a range, so a guard needs the permission of its listing.
+        let listed = txn.log.trailer.ranges.iter().map(|range| Scope::Range(&range.passed).common_prefix());
+        for prefix in listed.chain(txn.listed_prefixes.iter().map(Key::as_bytes)) {
+            self.authorize(Permission::Read(prefix))?;
+        }
+        for prefix in &txn.reserved_prefixes {
+            self.authorize(Permission::Write(prefix.as_bytes()))?;
+        }
         let Some(CollectionPart { name, guards, reads, edit }) = txn.collection() else {
             return Ok(Vec::new());
         };
@@ -333,6 +341,9 @@ impl Caller {
     }
 
     fn authorize_scan(&self, scan: &Scan) -> Result<(), Diagnostic> {
+        if let Some(messages::listed::ScanRole::Listing(Some(reservation))) = &scan.role {
+            self.authorize_in_request(Permission::Write(Scope::Range(&reservation.span).common_prefix()))?;
+        }
         let span = Scope::Range(&scan.span);
         self.authorize_in_request(match &scan.space {
             ScanSpace::Plain | ScanSpace::Partition(_) => Permission::Read(span.common_prefix()),

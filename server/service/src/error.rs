@@ -135,6 +135,18 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "a key of a collection can change only once per revision",
             "remove one of the operations, or send them as separate requests",
         ),
+        Failure::ListingWithItems => Diagnostic::new(
+            errors::REQUEST_MALFORMED,
+            "a transaction that lists plain keys cannot read or write keys of a collection; nothing was applied",
+            "it locks its keys while it checks its listings, and the keys of a collection cannot be locked",
+            "keep that data in plain keys; the transaction can still hold locks and leases",
+        ),
+        Failure::TooManyRanges => Diagnostic::new(
+            errors::TOO_MANY_KEYS,
+            "the transaction lists too many ranges of plain keys; nothing was applied",
+            format!("the limit is {}", messages::listed::LISTED_RANGES_MAX),
+            "list a common prefix once, or split it into several transactions",
+        ),
         Failure::PointUnfit => Diagnostic::new(
             errors::REQUEST_MALFORMED,
             "the commit needs a point; nothing was applied",

@@ -73,6 +73,7 @@ impl TtlEvent {
             Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::Expire { .. }

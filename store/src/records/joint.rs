@@ -357,6 +357,7 @@ fn predict<'a>(led: &'a impl LedPartition, keys: &[KeyAccess]) -> Result<PerKey<
             Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::ForgetCommits { .. }
             | Command::ExpireLease { .. }

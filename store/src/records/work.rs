@@ -53,6 +53,7 @@ impl Records {
             Command::CloseSession { .. } => VISIT_BYTES * self.decisions.len(),
             Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
+            | Command::Abort { .. }
             | Command::ForgetDecision { .. }
             | Command::OverridePlacement { .. }
             | Command::KeepFirstRevision

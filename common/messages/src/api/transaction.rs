@@ -2,7 +2,7 @@
 
 use super::{Failure, Reply};
 use crate::commit::{CommitPoint, OnceCommit};
-use crate::tx::{Pace, Step, TxLog};
+use crate::tx::{Pace, Step, Turn, TxLog};
 use core::time::Duration;
 use std::collections::BTreeSet;
 use store::transaction::once::CollectionDenial;
@@ -31,6 +31,10 @@ pub struct TxRequest {
     pub response_bytes_max: Option<usize>,
     /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
     pub reserved_keys: BTreeSet<Key>,
+    /// The prefixes of the plain keys that the caller is going to list after this call.
+    pub listed_prefixes: Vec<Key>,
+    /// Those of them at which the call waits for its turn. See [`TxRequest::reserve`].
+    pub reserved_prefixes: Vec<Key>,
     /// Makes this a commit with a point. `commit` must then be set, and `op` must not.
     pub once: Option<Box<OnceCommit>>,
     /// Makes a commit with a point record its id although it has no key. Only the sending that records it gets a `next_point`.
@@ -55,13 +59,15 @@ pub struct TxResponse {
     pub next_point: Option<CommitPoint>,
     /// For how long that point, or those of the log, should be used for new commits.
     pub point_lifetime: Duration,
+    /// The turn with which the listings of [`TxRequest::reserved_prefixes`] reserve their ranges.
+    pub turn: Option<Turn>,
 }
 
 impl TxResponse {
     /// The response to a call that has ended its transaction, and has no results.
     pub fn ended(outcome: TxOutcome) -> TxResponse {
         let (log, results, point_lifetime) = Default::default();
-        TxResponse { log, results, outcome, edited: None, next_point: None, point_lifetime }
+        TxResponse { log, results, outcome, edited: None, next_point: None, point_lifetime, turn: None }
     }
 
     /// The result of the collection's edit, whichever of its branches has run.

@@ -11,11 +11,13 @@ use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 const EDITED_BYTES_MAX: usize = 64 << 20;
 
 impl TxRequest {
-    /// Reserves the keys that its client may write, if the transaction has conflicted and is to write in a later call.
+    /// Reserves the keys and prefixes that its client may write, if the transaction has conflicted and is to write in a later call.
     pub fn reserve(&mut self, may_write: impl Fn(&Key) -> bool) {
         if self.conflicts > 0 && !self.commit && !self.is_read_only {
             let keys = self.steps.iter().map(|step| &step.key);
             self.reserved_keys.extend(keys.filter(|key| may_write(key)).cloned());
+            self.reserved_prefixes =
+                self.listed_prefixes.iter().filter(|key| may_write(key)).cloned().collect();
         }
     }
 
@@ -46,6 +48,7 @@ impl TxRequest {
             && !self.records_id
             && self.keys_len() == 0
             && self.log.failed.is_none()
+            && !self.log.has_ranges()
             && self.collection().is_none()
     }
 

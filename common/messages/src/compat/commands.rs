@@ -9,6 +9,7 @@ use super::{Capability, Level};
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
+use store::key::LISTING_FLAG;
 use store::restore::RestoreStep;
 use store::transaction::access::{Access, KeyAccess};
 use store::transaction::places::Participants;
@@ -31,6 +32,7 @@ impl LevelMin for Command {
         match self {
             Self::Execute { action, .. } => action.level_min(),
             Self::Joint(_) => Capability::JointEntries.level(),
+            Self::Abort { .. } => Capability::ListingTransactions.level(),
             Self::FinishPlaced { .. } => Capability::WholeTransactions.level(),
             _ => Level::OLDEST,
         }
@@ -86,6 +88,7 @@ impl LevelMin for KeyAccess {
     fn level_min(&self) -> Level {
         match &self.access {
             Access::Update(change) => change.level_min(),
+            _ if self.key.as_bytes() == LISTING_FLAG => Capability::ListingTransactions.level(),
             _ => Level::OLDEST,
         }
     }

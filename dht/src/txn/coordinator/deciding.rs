@@ -61,6 +61,9 @@ impl Coordinator {
 
     /// Sends the conclusion to the decision partition.
     pub(super) fn decide(&mut self) {
+        if self.has_unchecked_ranges() {
+            return self.check_ranges(Coordinator::decide);
+        }
         let keys = self.participants[self.decider_index()].keys.clone();
         let action = self.conclusion(self.accesses(keys));
         let operation = match self.tx {

@@ -149,7 +149,7 @@ impl Coordinator {
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
         let tx = self.tx.expect("locks are requested with an id");
         let mut keys = participant.keys.clone();
-        if participant.id == self.decider {
+        if participant.id == self.decider && !self.log.has_ranges() {
             // The decision partition's writes travel with the conclusion, so `Access::Reserve` locks the keys without intents.
             for written in keys.iter_mut().filter(|planned| planned.access != Access::Read) {
                 written.access = Access::Reserve;
@@ -302,15 +302,15 @@ impl Coordinator {
 
     /// Sends the write intents that the partitions do not have yet.
     fn write_intents(&mut self) -> Result<(), Failure> {
+        // The decision partition gets its writes with the conclusion. It needs intents only to keep others from reading past them.
+        let writes_to_decider =
+            self.log.has_ranges() && self.participants[self.decider_index()].lacks_intents();
         self.retain_unsent_writes();
         self.check_sizes()?;
-        // The decision partition gets its writes with the conclusion, and so needs no intents.
         let decider = self.decider;
-        let writers = self
-            .participants
-            .iter()
-            .enumerate()
-            .filter(|(_, participant)| participant.id != decider && !participant.keys.is_empty());
+        let writers = self.participants.iter().enumerate().filter(|(_, participant)| {
+            (writes_to_decider || participant.id != decider) && !participant.keys.is_empty()
+        });
         let requests = writers
             .map(|(index, participant)| (index, participant.id, self.lock_request(participant)))
             .collect();

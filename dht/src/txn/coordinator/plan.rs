@@ -80,6 +80,9 @@ impl Coordinator {
         }
         let participant = |(id, keys)| Participant { id, keys, may_hold_locks: false, evaluation: None };
         self.participants = by_partition.into_iter().map(participant).collect();
+        if self.log.has_ranges() {
+            self.plan_for_ranges();
+        }
         self.check_sizes()
     }
 

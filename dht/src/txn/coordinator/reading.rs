@@ -29,6 +29,7 @@ impl Coordinator {
     pub(super) fn needs_consistent_reads(&self) -> bool {
         let request = &self.call.request;
         request.log.entries.is_empty()
+            && !request.log.has_ranges()
             && (request.commit || request.is_read_only)
             && !request.may_write()
             && !self.kind.always_concludes()
@@ -60,8 +61,9 @@ impl Coordinator {
     /// Chooses what follows the steps: the reply, the commit, or a validation.
     fn on_executed(&mut self) {
         let request = &self.call.request;
-        let is_consistent =
-            (self.log.entries.len() <= 1 && !request.has_checks) || self.log.has_consistent_reads;
+        // With ranges, the keys have to hold at an instant after the last listing, so even a single one is read again.
+        let is_consistent = !self.log.has_ranges()
+            && ((self.log.entries.len() <= 1 && !request.has_checks) || self.log.has_consistent_reads);
         // `log.failed` means that a step has failed, for example a compare-and-set. In a first call, the reads are validated
         // below before that is reported, because the failure may rest on values that never existed at the same instant. After
         // earlier calls it is reported at once, and the client validates, as for any other error in its transaction.

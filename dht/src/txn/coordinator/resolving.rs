@@ -92,7 +92,7 @@ impl Coordinator {
 
     /// Where the transaction has read in a partition before this call.
     pub(super) fn read_point(&self, partition: PartitionId) -> Option<ReadPoint> {
-        self.call.request.log.trailer.read_points.get(&partition).copied()
+        self.call.request.log.read_point(partition)
     }
 
     /// Whether a repetition may run like a first sending, because it would fail if an earlier sending had been applied.

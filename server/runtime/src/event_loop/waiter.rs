@@ -100,7 +100,9 @@ pub(super) fn request_bytes(request: &Request) -> usize {
             });
             let plain_bytes: usize =
                 steps.chain(logged).map(|(key, bytes)| key.as_bytes().len() + bytes).sum();
-            plain_bytes + transaction.collection().map_or(0, |part| part.size_bytes())
+            plain_bytes
+                + transaction.log.range_bytes()
+                + transaction.collection().map_or(0, |part| part.size_bytes())
         }
         Request::Point(point) => {
             point.reserved_keys.iter().chain(&point.reserved_prefixes).map(|key| key.as_bytes().len()).sum()

@@ -288,7 +288,19 @@ pub const METRICS: &[Metric] = &[
         Counter,
         "kvnode_transaction_wounds_total",
         &["reason"],
-        "Requests of this node to abort a holder of locks, by reason: an older transaction was waiting (older), or the holder made no progress (stalled)",
+        "Requests of this node to abort a holder of locks, by reason: an older transaction was waiting (older), the holder made no progress (stalled), or it had listed plain keys and a snapshot or backup began (cut)",
+    ),
+    metric(
+        Counter,
+        "kvnode_transaction_range_checks_total",
+        &["result"],
+        "Checks of the plain keys that transactions have listed or counted, at the node that got the commit, by result: unchanged or changed",
+    ),
+    metric(
+        Counter,
+        "kvnode_transaction_range_gaps_total",
+        &[],
+        "Partitions in which such a check has failed at this node because the names of the changed keys were no longer kept",
     ),
     metric(
         Counter,

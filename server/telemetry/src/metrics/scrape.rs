@@ -225,6 +225,10 @@ fn node_stats(e: &mut Exposition, i: &NodeStats) {
     e.count("kvnode_transaction_commit_ids", &[], to_u64(i.transactions.commit_ids));
     e.count("kvnode_transaction_wounds_total", &["older"], i.totals.wounds);
     e.count("kvnode_transaction_wounds_total", &["stalled"], i.totals.stalled_aborts);
+    e.count("kvnode_transaction_wounds_total", &["cut"], i.totals.cut_aborts);
+    e.count("kvnode_transaction_range_checks_total", &["unchanged"], i.totals.ranges_unchanged);
+    e.count("kvnode_transaction_range_checks_total", &["changed"], i.totals.ranges_changed);
+    e.count("kvnode_transaction_range_gaps_total", &[], i.totals.range_gaps);
     e.count("kvnode_transaction_joint_commits_total", &["logged"], i.totals.joint_entries);
     e.count("kvnode_transaction_joint_commits_total", &["declined"], i.totals.joint_declines);
     e.count("kvnode_log_entries", &[], to_u64(i.log_entries));

@@ -132,9 +132,12 @@ fn failure_reason(f: &Failure) -> &'static str {
         | Failure::TooMuchRead { .. }
         | Failure::ResponseTooLarge { .. }
         | Failure::TooManyRemoved { .. } => "too_long",
-        Failure::KeyReserved | Failure::KeyTwice | Failure::PointUnfit | Failure::TooManyKeys { .. } => {
-            "wrong_keys"
-        }
+        Failure::KeyReserved
+        | Failure::KeyTwice
+        | Failure::PointUnfit
+        | Failure::ListingWithItems
+        | Failure::TooManyRanges
+        | Failure::TooManyKeys { .. } => "wrong_keys",
         Failure::Unknown { .. } | Failure::CommitUnknown => "unknown",
     }
 }

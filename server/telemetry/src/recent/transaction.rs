@@ -94,9 +94,12 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             }
             Failure::Full => not_done("memory or disk is full"),
             Failure::QuotaExceeded => not_done("the collection has reached its quota"),
-            Failure::KeyReserved | Failure::KeyTwice | Failure::PointUnfit | Failure::TooManyKeys { .. } => {
-                not_done("invalid keys")
-            }
+            Failure::KeyReserved
+            | Failure::KeyTwice
+            | Failure::PointUnfit
+            | Failure::ListingWithItems
+            | Failure::TooManyRanges
+            | Failure::TooManyKeys { .. } => not_done("invalid keys"),
             Failure::KeyTooLong { .. }
             | Failure::ValueTooLong { .. }
             | Failure::TooMuchEdited { .. }

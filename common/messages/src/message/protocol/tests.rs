@@ -152,7 +152,7 @@ fn every_new_variant_of_a_command_or_its_result_is_classified() {
     check::<store::Change>(11, &[]);
     check::<store::ChangeRefusal>(9, &[]);
     check::<store::CollectionEdit>(8, &[]);
-    check::<store::Command>(17, &["Joint", "FinishPlaced"]);
+    check::<store::Command>(17, &["Joint", "FinishPlaced", "Abort"]);
     check::<store::CommandResult>(12, &["Joint", "EvaluatedAt"]);
     check::<store::Condition>(3, &[]);
     check::<store::Intent>(5, &[]);

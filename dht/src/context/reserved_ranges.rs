@@ -1,0 +1,78 @@
+//! The ranges of plain keys that retried transactions have reserved at this node.
+//!
+//! Such a range has keys in every partition, so one entry serves all that this node leads. Only transactions
+//! whose turns have begun are here. They have queued for those turns in one partition
+//! (`txn::coordinator::ranges`). Like any reservation, this is a hint that only delays younger writes.
+
+use crate::config::Config;
+use core::time::Duration;
+use messages::listed::{RangeReservation, covers};
+use ring::Time;
+use store::Key;
+use store::collection::KeyRange;
+
+/// Each write is compared with all ranges. Beyond this number, a listing reserves nothing.
+const RESERVED_RANGES_MAX: usize = 256;
+
+#[derive(Debug)]
+struct ReservedRange {
+    span: KeyRange,
+    started_us: u64,
+    until: Time,
+    /// Whether its turn lasts longer than `lock_age_max`.
+    is_long: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ReservedRanges {
+    ranges: Vec<ReservedRange>,
+    /// The latest time of the logical clock that a reservation has brought. Later writes count as younger.
+    pub(crate) clock_us: u64,
+}
+
+impl ReservedRanges {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// Reserves a range, unless the transaction has done that already. Further pages therefore do not extend its turn.
+    pub(crate) fn add(&mut self, now: Time, config: &Config, reservation: &RangeReservation) {
+        let RangeReservation { span, turn } = reservation;
+        self.clock_us = self.clock_us.max(turn.clock_us);
+        let is_known = |own: &ReservedRange| own.started_us == turn.started_us && covers(&own.span, span);
+        if self.ranges.len() < RESERVED_RANGES_MAX && !self.ranges.iter().any(is_known) {
+            let duration = Duration::from_millis(turn.duration_ms).min(config.turn_max());
+            let (until, is_long) = (now + duration, duration > config.lock_age_max);
+            self.ranges.push(ReservedRange {
+                span: span.clone(),
+                started_us: turn.started_us,
+                until,
+                is_long,
+            });
+        }
+    }
+
+    /// The start of the youngest transaction before `before_us` that has reserved the key, with any turn or with a long one.
+    #[inline]
+    pub(crate) fn last_before(&self, key: &Key, before_us: u64, needs_long_turn: bool) -> Option<u64> {
+        let is_in_the_way = |range: &&ReservedRange| {
+            range.started_us < before_us && (range.is_long || !needs_long_turn) && range.span.contains(key)
+        };
+        self.ranges.iter().filter(is_in_the_way).map(|range| range.started_us).max()
+    }
+
+    /// Ends the reservations of a transaction. Returns whether it had any.
+    pub(crate) fn end(&mut self, started_us: u64) -> bool {
+        self.ranges.extract_if(.., |range| range.started_us == started_us).count() > 0
+    }
+
+    /// Ends the reservations whose time is over. Returns whether there were any.
+    pub(crate) fn expire(&mut self, now: Time) -> bool {
+        self.ranges.extract_if(.., |range| range.until <= now).count() > 0
+    }
+
+    pub(crate) fn next_expiry(&self) -> Option<Time> {
+        self.ranges.iter().map(|range| range.until).min()
+    }
+}
