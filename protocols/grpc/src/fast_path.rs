@@ -268,6 +268,11 @@ impl KvCall<'_> {
                 let api = api.for_handler(&responder, caller);
                 return responder.run_here(async move { Ok(api.execute_items(request).await?) });
             }
+            Ok(request) if crate::item_ranges::lists_or_forgets(&request) => {
+                let (parent, api) = (responder.parent, api.for_handler(&responder, caller));
+                return responder
+                    .run_here(async move { Ok(api.execute_with_ranges(parent, request).await?) });
+            }
             Ok(request) => api.prepare_execute(responder.account(), request),
             Err(e) => return responder.send_status(codec::malformed(&e)),
         };

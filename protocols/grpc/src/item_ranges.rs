@@ -2,33 +2,100 @@
 
 use crate::GrpcApi;
 use crate::documents::count;
+use crate::items::{invalid, invalid_item, take_item};
+use crate::limits::check_operations;
+use crate::transactions::{response, value_bytes};
 use errors::Diagnostic;
+use messages::scan::Shows;
 use proto::client_api::wire_tree_bytes;
 use proto::error::ApiError;
+use proto::methods::transactions::EXECUTE;
 use proto::v1;
 use runtime::budget::Class;
 use runtime::offload;
-use service::items::{ItemRange, RangeView};
+use service::ranges::RangeView;
+use service::scan::ScanQuery;
 use store::Key;
-use store::collection::{KeyRange, Projection};
+use telemetry::traces::TraceParent;
 
 /// The most ranges in one call. Each returns up to a page.
-pub(crate) const RANGES_MAX: usize = 16;
+const RANGES_MAX: usize = 16;
 
-pub(crate) fn range_from_wire(wire: &v1::ItemRange) -> ItemRange {
-    let mut span = KeyRange::prefix(wire.prefix.as_bytes());
-    if !wire.after.is_empty() {
-        span.from = span.from.max(Key::new(wire.after.as_bytes()).successor());
-    }
-    let projection = match (wire.count_only, wire.keys_only) {
-        (true, _) => Projection::Count,
-        (false, true) => Projection::Keys,
-        (false, false) => Projection::All,
-    };
-    ItemRange { span, limit: count(wire.limit), projection }
+fn is_range(operation: &v1::Operation) -> bool {
+    operation.item.as_ref().is_some_and(|item| item.range.is_some())
+}
+
+/// Whether a call of `Execute` on plain keys needs more than the core: it lists, or its log is to lose its writes.
+#[inline]
+pub(crate) fn lists_or_forgets(r: &v1::ExecuteRequest) -> bool {
+    r.forgets_writes || r.operations.last().is_some_and(is_range)
 }
 
 impl GrpcApi {
+    /// Takes the operations that read ranges off the end of a call's.
+    pub(crate) fn take_ranges(
+        &self,
+        collection: Option<&Key>,
+        operations: &mut Vec<v1::Operation>,
+    ) -> Result<Vec<ScanQuery>, ApiError> {
+        let ranges = operations.iter().rev().take_while(|operation| is_range(operation)).count();
+        check_operations(EXECUTE, ranges, RANGES_MAX)?;
+        let mut queries = Vec::with_capacity(ranges);
+        for mut operation in operations.split_off(operations.len() - ranges) {
+            let mut item = take_item(&mut operation)?.unwrap_or_default();
+            let range = item.range.take().unwrap_or_default();
+            if item != v1::ItemOperation::default() {
+                return Err(invalid_item("it has 'range' together with other fields"));
+            }
+            queries.push(self.range_from_wire(collection, range)?);
+        }
+        Ok(queries)
+    }
+
+    fn range_from_wire(&self, collection: Option<&Key>, wire: v1::ItemRange) -> Result<ScanQuery, ApiError> {
+        let unless_empty = |bound: String| (!bound.is_empty()).then_some(bound);
+        Ok(ScanQuery {
+            collection: collection.cloned(),
+            prefix: wire.prefix,
+            after: unless_empty(wire.after),
+            before: unless_empty(wire.before),
+            filter: wire.filter.map(|filter| self.compile_filter(collection, filter)).transpose()?,
+            is_reversed: wire.reverse,
+            shows: match (wire.count_only, wire.keys_only) {
+                (true, _) => Shows::Count,
+                (false, true) => Shows::Keys,
+                (false, false) => Shows::Values,
+            },
+            limit: count(wire.limit),
+            ..ScanQuery::default()
+        })
+    }
+
+    /// Serves a call for which [`lists_or_forgets`] holds.
+    pub(crate) async fn execute_with_ranges(
+        &self,
+        parent: Option<TraceParent>,
+        mut r: v1::ExecuteRequest,
+    ) -> Result<v1::ExecuteResponse, ApiError> {
+        if r.commit {
+            let cause = "it has 'commit' together with a 'range' or with 'forgets_writes'";
+            let fix = "send that call without 'commit', and then commit the log that it returns";
+            return Err(invalid("a call of Execute is malformed", cause, fix));
+        }
+        let (queries, forgets_writes) = (self.take_ranges(None, &mut r.operations)?, r.forgets_writes);
+        let (request, finishes) = self.prepare_execute(self.account(), r)?;
+        let (mut done, views) = self.transact_and_list(parent, request, queries).await?;
+        if forgets_writes {
+            done.log.forget_writes();
+        }
+        self.hold_response(value_bytes(&done))?;
+        let mut response = response(done, finishes)?;
+        for view in views {
+            response.ranges.push(self.range_to_wire(view).await?);
+        }
+        Ok(response)
+    }
+
     pub(crate) async fn range_to_wire(&self, view: RangeView) -> Result<v1::ItemRangeResult, ApiError> {
         if view.has_more && view.items.last().is_some_and(|(key, _)| str::from_utf8(key.as_bytes()).is_err())
         {
@@ -52,7 +119,7 @@ impl GrpcApi {
             items: items.collect(),
             count: view.count,
             is_more: view.has_more,
-            confirms_options: false,
+            confirms_options: true,
         })
     }
 }

@@ -4,7 +4,6 @@ use super::collections::collection_key;
 use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
 use super::transaction_fields::{LOG_ENTRY_BYTES, two_versions};
 use crate::GrpcApi;
-use crate::item_ranges::{RANGES_MAX, range_from_wire};
 use crate::limits::check_operations;
 use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
 use messages::Reply;
@@ -21,7 +20,7 @@ use proto::{item_log, v1};
 use runtime::budget::Class;
 use runtime::offload::reply_bytes;
 use service::error::{closed, collection_error};
-use service::items::{ItemPlan, ItemRange, ItemStep};
+use service::items::{ItemPlan, ItemStep};
 use service::limits::VALUES_BYTES_MAX;
 use store::transaction::once::Guard;
 use store::{Change, Condition, Key, LeaseId};
@@ -55,7 +54,7 @@ pub(crate) fn invalid(message: &str, cause: impl Into<String>, fix: &str) -> Api
     Diagnostic::new(REQUEST_MALFORMED, format!("{message}; nothing was applied"), cause.into(), fix).into()
 }
 
-fn invalid_item(cause: &str) -> ApiError {
+pub(crate) fn invalid_item(cause: &str) -> ApiError {
     invalid(
         "an operation in the collection is malformed",
         cause,
@@ -68,30 +67,13 @@ fn misplaced_range() -> ApiError {
 }
 
 /// Takes the operation of the kind `item` out of an operation, if it is one.
-fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::ItemOperation>, ApiError> {
+pub(crate) fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::ItemOperation>, ApiError> {
     let Some(item) = operation.item.take() else { return Ok(None) };
     if *operation == v1::Operation::default() {
         Ok(Some(*item))
     } else {
         Err(malformed(WireError::SeveralKinds))
     }
-}
-
-/// Takes the operations that read ranges off the end of a call's.
-fn take_ranges(operations: &mut Vec<v1::Operation>) -> Result<Vec<ItemRange>, ApiError> {
-    let is_range =
-        |operation: &mut v1::Operation| operation.item.as_ref().is_some_and(|item| item.range.is_some());
-    let mut ranges = Vec::new();
-    while let Some(mut operation) = operations.pop_if(is_range) {
-        let mut item = take_item(&mut operation)?.unwrap_or_default();
-        ranges.extend(item.range.take().as_ref().map(range_from_wire));
-        if item != v1::ItemOperation::default() {
-            return Err(invalid_item("it has 'range' together with other fields"));
-        }
-    }
-    check_operations(EXECUTE, ranges.len(), RANGES_MAX)?;
-    ranges.reverse();
-    Ok(ranges)
 }
 
 impl GrpcApi {
@@ -180,7 +162,7 @@ impl GrpcApi {
         } else if r.commit {
             return self.apply_only_item(&name, r.operations).await;
         }
-        let ranges = take_ranges(&mut r.operations)?;
+        let ranges = self.take_ranges(Some(&name), &mut r.operations)?;
         let (ItemCall { log, steps, finishers }, _) = self.take_items(&mut r.operations, false)?;
         check_operations(EXECUTE, steps.len(), self.info().batch_operations_max)?;
         let done = self.evaluate_items(&name, r.revision, log, &steps, &ranges).await?;

@@ -81,8 +81,14 @@ pub(crate) fn decode_log(account: &Account, log: &[u8], is_repeated: bool) -> Re
     check_log_keys(log).map_err(|f| refusal_of_unread(is_repeated, failure(&f, "")))?;
     let log_bytes = transaction_log::keys(log) * LOG_ENTRY_BYTES;
     account.hold(Class::Requests, log_bytes).map_err(|report| refusal_of_unread(is_repeated, report))?;
-    transaction_log::decode(log).map_err(|e| {
+    let log = transaction_log::decode(log).map_err(|e| {
         let fix = "send the log of the previous response unchanged, or an empty log to begin";
-        Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix).into()
-    })
+        Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix)
+    })?;
+    if log.has_ranges() {
+        account
+            .hold(Class::Requests, log.range_bytes())
+            .map_err(|report| refusal_of_unread(is_repeated, report))?;
+    }
+    Ok(log)
 }

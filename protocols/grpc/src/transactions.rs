@@ -4,6 +4,7 @@
 
 use super::kv::{BatchResults, Finisher};
 use super::transaction_fields::{commit_id_bytes, decode_log};
+use crate::item_ranges::lists_or_forgets;
 use crate::limits::{check_operations, refusal_of_unread};
 use crate::{GrpcApi, RpcResult, channel_retries, commits};
 use http_server::protocol::OverConnectionLimit;
@@ -85,12 +86,13 @@ pub(crate) fn response_bytes(reply: &Reply) -> usize {
     if let Reply::Transacted(done) = reply { value_bytes(done) } else { 0 }
 }
 
-fn value_bytes(done: &TxResponse) -> usize {
+pub(crate) fn value_bytes(done: &TxResponse) -> usize {
     let read_bytes: usize = done.results.iter().map(offload::reply_bytes).sum();
     // A small patch can put a large value into the log.
     let writes = done.log.entries.values().filter_map(|entry| entry.write.as_ref()?.as_ref());
     read_bytes.min(VALUES_BYTES_MAX)
         + writes.map(|value| value.as_bytes().len()).sum::<usize>()
+        + done.log.range_bytes()
         + done.edit_result().map_or(0, EditResult::size_bytes)
 }
 
@@ -128,6 +130,8 @@ impl GrpcApi {
                 return Err(channel_retries::refusal_without_id());
             }
             return Ok(Response::new(self.execute_items(r.into_inner()).await?));
+        } else if lists_or_forgets(r.get_ref()) {
+            return Ok(Response::new(Box::pin(self.execute_with_ranges(parent, r.into_inner())).await?));
         }
         let (request, finishes) = self.prepare_execute(self.account(), r.into_inner())?;
         if is_repeated && request.commit && request.op.is_none() && request.may_write() {

@@ -20,12 +20,13 @@ mod range;
 mod step;
 
 pub use plan::ItemReplies;
-pub use range::{ItemRange, RangeView};
 pub use step::ItemStep;
 
 use crate::Api;
 use crate::collections::{CollectionError, Collections};
 use crate::error::collection_error;
+use crate::ranges::RangeView;
+use crate::scan::ScanQuery;
 use errors::Diagnostic;
 use messages::api::TxRequest;
 use messages::commit::PointRequest;
@@ -218,7 +219,7 @@ impl Api {
         revision: u64,
         log: ItemLog,
         mut steps: &[ItemStep],
-        ranges: &[ItemRange],
+        ranges: &[ScanQuery],
     ) -> Result<EvaluatedItems, ApiError> {
         let (revision, stored) = loop {
             let (first, last) = steps.split_at(steps.len() / 2);
@@ -242,13 +243,11 @@ impl Api {
         for step in steps {
             replies.push(evaluator.run(step).map_err(|error| collection_error(name, error))?.0);
         }
-        let mut reader =
-            RangeReader { collections: self.collections(), name, revision, counted_keys: Vec::new() };
+        let mut reader = RangeReader { api: self, name, revision, counted_keys: Vec::new() };
         let mut views = Vec::with_capacity(ranges.len());
         evaluator.log.ranges.clear();
         for range in ranges {
-            views
-                .push(reader.read(range, &mut evaluator.log).await.map_err(|error| read_error(name, error))?);
+            views.push(reader.read(range, &mut evaluator.log).await?);
         }
         let keys: BTreeSet<&Key> = steps.iter().map(|step| &step.key).chain(&reader.counted_keys).collect();
         evaluator.log.keys.retain(|key, _| keys.contains(key));

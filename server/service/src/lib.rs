@@ -41,6 +41,7 @@ mod metrics;
 pub mod overview;
 pub mod plain_keys;
 mod probe_key;
+pub mod ranges;
 pub mod readiness;
 mod removal;
 mod resources;

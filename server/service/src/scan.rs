@@ -27,16 +27,18 @@ use auth::Permission;
 use core::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use messages::find::Found;
+use messages::listed::ReadPoints;
 use messages::partition_set::PartitionSet;
 use messages::scan::{At, Scan, ScanPlan, ScanSpace, Shows, folder_entry_bytes};
 use messages::stale::older;
 use proto::error::ApiError;
 use proto::tokens::PageToken;
-use ring::to_u64;
+use ring::{PartitionId, to_u64};
 use runtime::budget::{Class, Grant, Slot, Work};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
 use store::collection::{KeyRange, PageBudget};
+use store::transaction::commit_id::ReadPoint;
 use store::usage::Usage;
 use tokio::time::Instant;
 
@@ -72,6 +74,8 @@ pub struct Page {
     pub missing: PartitionSet,
     /// The locked keys that a partial scan has left out, because it could not learn the outcome of their transactions.
     pub undecided: Vec<Key>,
+    /// For a transaction's listing, where each partition was first read.
+    pub(crate) read_points: Vec<(PartitionId, ReadPoint)>,
     pub(crate) memory: Grant,
 }
 
@@ -146,6 +150,8 @@ impl Filling<'_> {
             let round = self.api.read_round(self.query, &scan, &mut self.page).await?;
             exact_end = round.bound_for_exact_usage(&scan);
             self.page.plan.add(round.plan);
+            self.page.read_points.extend(round.read_points);
+            ReadPoints::keep_earliest(&mut self.page.read_points);
             if exact_end.is_some() {
                 continue;
             }
@@ -283,6 +289,7 @@ impl Api {
             age: Some(Duration::ZERO),
             missing: PartitionSet::default(),
             undecided: Vec::new(),
+            read_points: Vec::new(),
             memory: self.account().grant(Class::Responses),
         };
         let mut filling = Filling {

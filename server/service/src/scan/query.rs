@@ -5,6 +5,7 @@ use crate::document_filter::DocumentFilter;
 use errors::Diagnostic;
 use filter::selector::Selector;
 use messages::cut::ClientSnapshotId;
+use messages::listed::ScanRole;
 use messages::partition_set::PartitionSet;
 use messages::scan::{At, Folders, Order, Scan, ScanSpace, Shows};
 use messages::stale::Staleness;
@@ -59,6 +60,8 @@ pub struct ScanQuery {
     pub fill: Fill,
     /// The `next` of the previous page.
     pub page: Option<PageToken>,
+    /// Set if a transaction lists plain keys.
+    pub role: Option<ScanRole>,
 }
 
 impl ScanQuery {
@@ -133,7 +136,7 @@ impl ScanQuery {
     }
 
     /// The scan of the first page. Its budget and its revision have yet to be set.
-    pub(super) fn first_scan(&self, api: &Api) -> Scan {
+    pub(crate) fn first_scan(&self, api: &Api) -> Scan {
         let key = |text: &str| Key::new(text.as_bytes());
         let (space, at) = match (&self.collection, self.snapshot) {
             (Some(name), _) => {
@@ -147,6 +150,7 @@ impl ScanQuery {
         let mut scan = Scan {
             order: self.order_by.clone().map(Order::new),
             is_reversed: self.is_reversed,
+            role: self.role.clone(),
             filter: self.filter.as_ref().map(DocumentFilter::source),
             folders: has_folders
                 .then(|| Folders { prefix: key(&self.prefix), delimiter: key(&self.delimiter) }),

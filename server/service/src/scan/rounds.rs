@@ -190,8 +190,15 @@ impl Api {
         }
         let budget = PageBudget { keys_max: COUNTED_KEYS_MAX, ..scan.budget };
         let space = ScanSpace::Partition(PartitionId(0));
-        let sample =
-            Scan { space, folders: None, shows: Shows::Keys, at: At::Stale(None), budget, ..scan.clone() };
+        let sample = Scan {
+            space,
+            folders: None,
+            shows: Shows::Keys,
+            at: At::Stale(None),
+            budget,
+            role: None,
+            ..scan.clone()
+        };
         Box::pin(self.request_page(sample)).await.ok()?.ok()?.value.next
     }
 
