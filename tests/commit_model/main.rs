@@ -2,13 +2,16 @@
 //!
 //! `partition` is a small state machine with the store's rules, and `comparison` checks each of its steps against the real
 //! store. `world` adds a client, coordinators and faults, which are written after the real ones but not compared with them.
-//! `search` visits every state within the bounds of a `scenario`. `joint` is a second model, of joint entries.
+//! `search` visits every state within the bounds of a `scenario`. `joint` is a second model, of joint entries, and
+//! `handover` a third, of partitions that join and leave a shared log.
 //!
 //! Source: `docs/design/commits.md`.
 
 mod comparison;
+mod handover;
 mod joint;
 mod partition;
+mod properties;
 mod real;
 mod rules;
 mod scenario;
@@ -16,10 +19,10 @@ mod search;
 mod world;
 
 use partition::{Call, Entry, Need, Partition, Ticket};
+use properties::{AT_MOST_ONCE, search, search_for};
 use real::RealPartition;
 use rules::{Rule, Rules};
 use scenario::{LARGE_SCENARIOS, SCENARIOS, Scenario, Shape};
-use search::{AT_MOST_ONCE, search, search_for};
 use store::Action;
 use store::transaction::once::{ONCE_IDS_MAX, OnceTicket};
 use world::{Case, Step};
@@ -30,9 +33,9 @@ const EXECUTE: Scenario = Scenario { call: Call::Execute, ..Scenario::of(Shape::
 fn assert_safe(scenarios: &[Scenario]) -> Vec<Case> {
     let mut reached = Vec::new();
     for scenario in scenarios {
-        let found = search(*scenario, Rules::All);
-        println!("{} states, {} comparisons with the store: {scenario:?}", found.states, found.comparisons);
-        assert_eq!(found.violations, [], "{scenario:?}");
+        let (found, comparisons) = search(*scenario, Rules::All);
+        println!("{} states, {comparisons} comparisons with the store: {scenario:?}", found.states);
+        assert_eq!(found.violation, None, "{scenario:?}");
         reached.extend(found.reached);
     }
     reached
@@ -41,8 +44,8 @@ fn assert_safe(scenarios: &[Scenario]) -> Vec<Case> {
 #[test]
 fn a_commit_is_applied_at_most_once_and_its_verdict_holds_under_any_delay() {
     let reached = assert_safe(SCENARIOS);
-    for (case, name) in Case::ALL {
-        assert!(reached.contains(&case), "no scenario reaches {name}");
+    for case in Case::ALL {
+        assert!(reached.contains(case), "no scenario reaches {case:?}");
     }
 }
 
@@ -56,8 +59,8 @@ fn the_same_holds_within_larger_bounds() {
 fn removing_any_one_rule_breaks_a_property() {
     let is_needed = |rule: &Rule| {
         SCENARIOS.iter().any(|scenario| {
-            let violations = search(*scenario, Rules::Without(*rule)).violations;
-            let Some((property, steps)) = violations.first() else { return false };
+            let (found, _) = search(*scenario, Rules::Without(*rule));
+            let Some((property, steps)) = found.violation else { return false };
             println!(
                 "without {rule:?}, it is not true that {property}\n  in {scenario:?}\n  after {steps:?}"
             );
@@ -79,7 +82,7 @@ fn execute_is_safe_if_no_sending_outlives_its_id() {
 #[test]
 fn execute_is_applied_twice_after_an_unbounded_pause() {
     let found = search_for(EXECUTE, Rules::All, AT_MOST_ONCE);
-    let (_, steps) = found.violations.iter().find(|(property, _)| *property == AT_MOST_ONCE).unwrap();
+    let (_, steps) = found.violation.unwrap();
     println!("{steps:?}");
     assert!(steps.contains(&Step::Forget), "{steps:?}");
 }

@@ -1,140 +1,94 @@
-//! Searches all states of a scenario with `stateright`, and states the properties.
+//! Searches all states of a model with `stateright`.
 
-use crate::comparison::Comparison;
-use crate::rules::Rules;
-use crate::scenario::Scenario;
-use crate::world::{Case, Step, Stepper, World};
-use stateright::{Checker, HasDiscoveries, Model, Property};
+use core::fmt::Debug;
+use core::hash::Hash;
+use stateright::{Checker, Model, Property};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-pub(crate) const AT_MOST_ONCE: &str = "the call has at most one effect";
-pub(crate) const DENIAL_HOLDS: &str = "a denied id is never applied, before or after its denial";
-pub(crate) const SUCCESS_HOLDS: &str = "a reported success was applied";
-const IS_EXHAUSTIVE: &str = "no log outgrows the model";
+const IS_SOUND: &str = "no property is violated";
+
+/// Defines `Case` and `Case::ALL`.
+macro_rules! cases {
+    ($($case:ident,)*) => {
+        /// A situation that the scenarios must reach.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Case {
+            $($case,)*
+        }
+
+        impl Case {
+            pub(crate) const ALL: &[Case] = &[$(Case::$case,)*];
+        }
+    };
+}
+pub(crate) use cases;
+
+/// A model within the bounds of one scenario.
+pub(crate) trait System: Send + Sync + 'static {
+    type World: Copy + Debug + Hash + PartialEq + Send + Sync;
+    type Step: Copy + Debug + PartialEq + Send + Sync;
+    /// A situation that a step can meet.
+    type Case: Copy + Ord + Send;
+
+    fn initial_worlds(&self) -> Vec<Self::World>;
+
+    /// Calls `visit` with each enabled step, the world after it, and the cases that it has met.
+    fn for_each_step(&self, world: &Self::World, visit: impl FnMut(Self::Step, &Self::World, &[Self::Case]));
+
+    /// A property that the world violates.
+    fn violation(&self, world: &Self::World) -> Option<&'static str>;
+}
 
 /// The result of a search, which ends soon after the first violation.
 #[derive(Debug)]
-pub(crate) struct Findings {
-    /// Each violated property, with the steps that lead there.
-    pub(crate) violations: Vec<(&'static str, Vec<Step>)>,
-    pub(crate) reached: Vec<Case>,
+pub(crate) struct Findings<Step, Case> {
+    /// The violated property, with the steps that lead there.
+    pub(crate) violation: Option<(&'static str, Vec<Step>)>,
+    pub(crate) reached: BTreeSet<Case>,
     pub(crate) states: usize,
-    pub(crate) comparisons: usize,
 }
 
-/// With all rules, every step of a partition is also compared with the real store.
-pub(crate) fn search(scenario: Scenario, rules: Rules) -> Findings {
-    search_until(scenario, rules, HasDiscoveries::AnyFailures)
+pub(crate) fn explore<S: System>(system: S) -> Findings<S::Step, S::Case> {
+    let checker = Search { system, reached: Mutex::default() }.checker().spawn_bfs().join();
+    let Search { system, reached } = checker.model();
+    let violation = checker.discovery(IS_SOUND).map(|path| {
+        let property = system.violation(path.last_state()).expect("the path ends in a violation");
+        (property, path.into_actions().into_iter().map(|(step, _)| step).collect())
+    });
+    let reached = reached.lock().expect("no step has failed").clone();
+    Findings { violation, reached, states: checker.unique_state_count() }
 }
 
-/// Goes on after violations of other properties.
-pub(crate) fn search_for(scenario: Scenario, rules: Rules, property: &'static str) -> Findings {
-    search_until(scenario, rules, HasDiscoveries::AnyOf([property].into()))
+struct Search<S: System> {
+    system: S,
+    reached: Mutex<BTreeSet<S::Case>>,
 }
 
-fn search_until(scenario: Scenario, rules: Rules, end: HasDiscoveries) -> Findings {
-    let model = CommitModel { scenario, rules, comparison: Mutex::default() };
-    let checker = model.checker().finish_when(end).spawn_bfs().join();
-    let mut discoveries = checker.discoveries();
-    let mut violation = |property| {
-        let steps = discoveries.remove(property)?.into_actions();
-        Some((property, steps.into_iter().map(|(step, _)| step).collect()))
-    };
-    let violations = [AT_MOST_ONCE, DENIAL_HOLDS, SUCCESS_HOLDS, IS_EXHAUSTIVE]
-        .into_iter()
-        .filter_map(&mut violation)
-        .collect();
-    let reached =
-        Case::ALL.iter().filter(|(_, name)| discoveries.contains_key(name)).map(|(case, _)| *case).collect();
-    let comparisons = checker.model().comparison.lock().expect("no comparison has failed").count();
-    Findings { violations, reached, states: checker.unique_state_count(), comparisons }
-}
+impl<S: System> Model for Search<S> {
+    type State = S::World;
+    /// A step with its result, since finding out whether a step is enabled takes it already.
+    type Action = (S::Step, S::World);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum State {
-    World(World),
-    /// A case belongs to a step, but a property sees only states. So such a step also leads to this dead end.
-    Reached(Case),
-}
-
-impl State {
-    fn satisfies(&self, property: impl Fn(&World) -> bool) -> bool {
-        if let State::World(world) = self { property(world) } else { true }
-    }
-}
-
-struct CommitModel {
-    scenario: Scenario,
-    rules: Rules,
-    comparison: Mutex<Comparison>,
-}
-
-impl CommitModel {
-    fn with_stepper<T>(&self, work: impl FnOnce(&mut Stepper<'_>) -> T) -> T {
-        let mut comparison = self.comparison.lock().expect("no comparison has failed");
-        work(&mut Stepper::new(
-            &self.scenario,
-            self.rules,
-            (self.rules == Rules::All).then_some(&mut *comparison),
-        ))
-    }
-}
-
-/// A property's condition cannot capture a case, so it takes its number as a constant.
-fn reaches<const CASE: usize>() -> Property<CommitModel> {
-    Property::sometimes(Case::ALL[CASE].1, |_, state| *state == State::Reached(Case::ALL[CASE].0))
-}
-
-macro_rules! reaches_each {
-    ($($case:literal)*) => { [$(reaches::<$case>(),)*] };
-}
-
-impl Model for CommitModel {
-    type State = State;
-    /// A step with its result, since finding out whether a step meets a case takes it already.
-    type Action = (Step, State);
-
-    fn init_states(&self) -> Vec<State> {
-        self.with_stepper(|stepper| stepper.initial_worlds()).into_iter().map(State::World).collect()
+    fn init_states(&self) -> Vec<S::World> {
+        self.system.initial_worlds()
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<(Step, State)>) {
-        let State::World(world) = state else { return };
-        // The checker reports the last violation that it has met, so a trace must not go on beyond its first one.
-        let is_sound = world.has_at_most_one_effect()
-            && world.has_applied_no_denied_id()
-            && world.has_applied_each_success(self.scenario.shape);
-        if !is_sound || !world.is_within_bounds() {
-            return;
-        }
-        self.with_stepper(|stepper| {
-            stepper.for_each_step(world, |step, next, cases| {
-                actions.extend((next != world).then_some((step, State::World(*next))));
-                actions.extend(cases.iter().map(|case| (step, State::Reached(*case))));
-            });
+    fn actions(&self, world: &S::World, actions: &mut Vec<Self::Action>) {
+        let mut reached = self.reached.lock().expect("no step has failed");
+        self.system.for_each_step(world, |step, next, cases| {
+            if next != world {
+                actions.push((step, *next));
+            }
+            reached.extend(cases);
         });
     }
 
-    fn next_state(&self, _: &State, (_, next): (Step, State)) -> Option<State> {
+    fn next_state(&self, _: &S::World, (_, next): Self::Action) -> Option<S::World> {
         Some(next)
     }
 
-    fn properties(&self) -> Vec<Property<CommitModel>> {
-        let mut properties = vec![
-            Property::<Self>::always(AT_MOST_ONCE, |_, state| state.satisfies(World::has_at_most_one_effect)),
-            Property::<Self>::always(DENIAL_HOLDS, |_, state| {
-                state.satisfies(World::has_applied_no_denied_id)
-            }),
-            Property::<Self>::always(SUCCESS_HOLDS, |model, state| {
-                state.satisfies(|world| world.has_applied_each_success(model.scenario.shape))
-            }),
-            Property::<Self>::always(IS_EXHAUSTIVE, |model, state| {
-                model.rules != Rules::All || state.satisfies(World::is_within_bounds)
-            }),
-        ];
-        let cases: [_; Case::ALL.len()] =
-            reaches_each!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24);
-        properties.extend(cases);
-        properties
+    fn properties(&self) -> Vec<Property<Search<S>>> {
+        vec![Property::<Self>::always(IS_SOUND, |search, world| search.system.violation(world).is_none())]
     }
 }

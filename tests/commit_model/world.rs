@@ -14,25 +14,12 @@ use crate::partition::{
 };
 use crate::rules::Rules;
 use crate::scenario::{Fault, Scenario, Shape};
+use crate::search::cases;
 use client::Client;
 use coordinator::Stage;
 
 /// The most entries that count between two jumps of a log. Only a model without some rule can reach it.
 const COUNTED_ENTRIES_MAX: u8 = 10;
-
-macro_rules! cases {
-    ($($case:ident,)*) => {
-        /// A situation that the scenarios must reach.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub(crate) enum Case {
-            $($case,)*
-        }
-
-        impl Case {
-            pub(crate) const ALL: [(Case, &str); [$(Case::$case,)*].len()] = [$((Case::$case, stringify!($case)),)*];
-        }
-    };
-}
 
 cases! {
     RerunCommits,
