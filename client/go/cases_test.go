@@ -15,6 +15,9 @@ type step struct {
 	Value, Old, Result  json.RawMessage
 	TTL                 time.Duration
 	KeepTTL             bool `json:"keep_ttl"`
+	After, Before       string
+	Reverse             bool
+	Limit               int
 	Transaction, Commit []step
 }
 
@@ -94,6 +97,10 @@ func (r caseRun) inTransaction(tx *Tx, s step) (result Result) {
 		if result.Err = tx.Get(key, &result.Value); result.Err == nil {
 			tx.write(r.op(step{Op: "put", Key: s.Key, Value: must(json.Marshal(result.Value)), TTL: s.TTL}), must(encode(result.Value)))
 		}
+	case s.Op == "incr":
+		tx.Add(key, s.Value)
+	case s.Op == "ls" || s.Op == "count":
+		result.Value, result.Err = s.readRange(tx, key)
 	case s.Op == "put":
 		tx.write(op, op.value)
 	case s.Op == "delete":
@@ -105,6 +112,26 @@ func (r caseRun) inTransaction(tx *Tx, s step) (result Result) {
 		}
 	}
 	return result
+}
+
+func (s step) readRange(tx *Tx, prefix string) (any, error) {
+	q := Query{Prefix: prefix, Reverse: s.Reverse}
+	if s.After != "" {
+		q.After = prefix + s.After
+	}
+	if s.Before != "" {
+		q.Before = prefix + s.Before
+	}
+	if s.Op == "count" {
+		count, err := tx.CountRange(q)
+		return int64(count), err
+	}
+	entries, err := tx.ListRange(q, s.Limit)
+	names := []any{}
+	for _, entry := range entries {
+		names = append(names, strings.TrimPrefix(entry.Key, prefix))
+	}
+	return names, err
 }
 
 func (r caseRun) run(s step) error {

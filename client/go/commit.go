@@ -27,6 +27,8 @@ const (
 type commit struct {
 	log      *txLog
 	plainOps []Op
+	// How many of those, at their end, are additions whose keys the log should not read.
+	additions int
 	// A transaction's function has no use for the results of its writes.
 	dropsResults bool
 
@@ -51,11 +53,15 @@ func (c *commit) usesCollection() bool { return len(c.itemReads)+len(c.itemOps)+
 func (c *commit) send(ctx context.Context) (results []Result, err error) {
 	ops := c.plainOps
 	if len(ops) > operationsPerCallMax {
-		prepared, err := c.log.prepare(ctx, ops, false)
-		if err == nil {
-			results, err = checked(ops, prepared)
+		logged := ops[:len(ops)-c.additions]
+		if c.additions > operationsPerCallMax {
+			logged = ops[:len(ops)-operationsPerCallMax]
 		}
-		if ops = nil; err != nil {
+		prepared, err := c.log.prepare(ctx, logged, false)
+		if err == nil {
+			results, err = checked(logged, prepared)
+		}
+		if ops = ops[len(logged):]; err != nil {
 			return nil, err
 		}
 	}

@@ -75,6 +75,7 @@ const (
 	codeCommitUnknown       = "KV-TX-005"
 	codeValueMalformed      = "KV-VAL-002"
 	codeWrongType           = "KV-VAL-003"
+	codeSumNotFinite        = "KV-VAL-005"
 )
 
 const (

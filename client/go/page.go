@@ -119,10 +119,14 @@ func (k KeySpace) readPage(ctx context.Context, request *pb.PageRequest) (*pb.Pa
 	response, err := pb.NewDocumentsClient(k.transport).Page(ctx, request)
 	// A current and whole page is also a valid answer to a stale or partial read.
 	if err == nil && !response.ConfirmsOptions && (request.Usage || request.Before+request.OrderBy != "") {
-		return nil, notApplied(nil, codeUpgradeUnfinished, "the node does not know an option of this listing",
-			"it is older than this client", "upgrade all nodes before their clients")
+		return nil, unknownListingOption()
 	}
 	return response, err
+}
+
+func unknownListingOption() error {
+	return notApplied(nil, codeUpgradeUnfinished, "the node does not know an option of this listing",
+		"it is older than this client", "upgrade all nodes before their clients")
 }
 
 // readPages calls visit for each page, and then reports what a partial listing lacks.

@@ -69,7 +69,6 @@ func TestTransactionsThatCountAPrefixKeepTheirLimit(t *testing.T) {
 		equal(t, []any{len(seats), seats[1].Value, must(tx.Count(""))}, []any{2, "own", uint64(2)})
 		return nil
 	}))
-	fails(t, sharedClient(t).Transact(ctx, func(tx *Tx) error { return errorOf(tx.Count("")) }), codeRequestMalformed)
 }
 
 // The other client leaves the number of stored keys as it is, but not what the transaction's put adds to it.

@@ -142,7 +142,7 @@ type txRun struct {
 	last      lastAttempt
 	// The first failure of a read, or the first invalid call. It prevents the commit, even if the function ignores it.
 	err error
-	// The first patch that did not fit its document. It counts as the function's error, since the reads may have caused it.
+	// The first patch or addition that did not fit its value. It counts as the function's error, since the reads may have caused it.
 	patchErr error
 
 	plain *Tx
@@ -238,14 +238,15 @@ func (r *txRun) reserve() (err error) {
 func (r *txRun) commit(hasFailed bool) *commit {
 	c := &commit{log: &r.log, reservation: r.reservation, dropsResults: true}
 	if !hasFailed {
-		c.plainOps, c.holding = r.plain.writes(), r.holding
+		additions := r.plain.additions()
+		c.plainOps, c.additions, c.holding = append(r.plain.writes(), additions...), len(additions), r.holding
 	}
 	if r.items == nil {
 		return c
 	}
 	c.collection = r.items.keys.collection
 	if !hasFailed {
-		c.itemOps = r.items.writes()
+		c.itemOps = append(r.items.writes(), r.items.additions()...)
 	}
 	// By themselves, the reads of a collection need no check, since they are of one revision.
 	if c.writes() || c.usesPlainKeys() {
@@ -275,6 +276,12 @@ func (r *txRun) finish(c *commit, bodyErr error) error {
 	case err != nil:
 	case c.writes() || c.usesCollection():
 		_, err = c.send(r.ctx)
+		// The function may have made an addition that fails only because its reads were inconsistent.
+		if (hasCode(err, codeWrongType) || hasCode(err, codeSumNotFinite)) && bodyErr == nil && !r.log.hasWrites {
+			if checkErr := r.finish(r.commit(true), err); checkErr != nil {
+				return checkErr
+			}
+		}
 	case !r.isConsistent:
 		err = r.log.validate(r.ctx)
 	case r.log.turn.conflicts > 0 && !r.last.readsTogether && len(r.log.encoded) > 0:
@@ -285,7 +292,7 @@ func (r *txRun) finish(c *commit, bodyErr error) error {
 }
 
 func (r *txRun) summary(c *commit) lastAttempt {
-	last := lastAttempt{plainKeys: sortedKeys(r.plain.used), readsTogether: !c.writes() && !c.usesCollection()}
+	last := lastAttempt{plainKeys: sortedKeys(r.plain.used), readsTogether: !c.writes() && !c.usesCollection() && !r.log.hasRanges}
 	if r.items != nil {
 		last.collection, last.itemKeys, last.prefixes = c.collection, sortedKeys(r.items.used), sortedKeys(r.items.prefixes)
 		last.reserves, last.commitBytes = c.writes() && len(last.itemKeys)+len(last.prefixes) > 0, c.sizeBytes

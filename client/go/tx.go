@@ -5,6 +5,7 @@ package kvnode
 import (
 	"errors"
 	"fmt"
+	"math/big"
 	"sort"
 
 	pb "kvnode/v1"
@@ -27,6 +28,8 @@ type Tx struct {
 	written  map[string]keyWrites
 	// The written keys, in the order of their first writes.
 	order []string
+	// The additions that follow those writes, and whose sums the function has not needed.
+	added map[string][]Op
 }
 
 // keyWrites has the writes of one key, and the value that they leave. That is nil after a delete.
@@ -87,6 +90,38 @@ func (tx *Tx) Put(key string, value any, options ...Option) {
 
 // Delete deletes a key at the commit.
 func (tx *Tx) Delete(key string) { tx.write(OpDelete(key), nil) }
+
+// Add adds to a number at the commit. A missing key counts as zero, and a TTL keeps running.
+// It reads nothing, so other writes of the key cause no conflict unless the transaction also reads or lists it.
+// The transaction returns any error.
+func (tx *Tx) Add(key string, by any) {
+	op, earlier := OpAdd(key, by), tx.added[key]
+	tx.check(op)
+	if tx.added == nil {
+		tx.added = map[string][]Op{}
+	}
+	// A partition computes only one change of a key, so two additions of integers become one.
+	if last := len(earlier) - 1; last >= 0 {
+		a, isAInteger := earlier[last].value.GetKind().(*pb.Value_IntegerValue)
+		b, isBInteger := op.value.GetKind().(*pb.Value_IntegerValue)
+		if isAInteger && isBInteger {
+			earlier, op = earlier[:last], OpAdd(key, new(big.Int).Add(big.NewInt(a.IntegerValue), big.NewInt(b.IntegerValue)))
+		}
+	}
+	tx.added[key] = append(earlier, op)
+}
+
+// settle makes ordinary writes of a key's additions, which reads the key.
+func (tx *Tx) settle(key string) error {
+	additions := tx.added[key]
+	delete(tx.added, key)
+	for _, op := range additions {
+		if err := tx.update(op); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // Patch reads a key, changes it as [KeySpace.Patch] does, and writes it at the commit. It accepts [KeepTTL].
 // It asks a node for the result. An error prevents the commit, even if the function ignores it.
@@ -177,6 +212,7 @@ func (tx *Tx) check(op Op) {
 
 func (tx *Tx) write(op Op, value *pb.Value) {
 	tx.check(op)
+	delete(tx.added, op.key)
 	earlier, isWritten := tx.written[op.key]
 	if !isWritten {
 		tx.order = append(tx.order, op.key)
@@ -196,9 +232,22 @@ func (tx *Tx) writes() []Op {
 	return ops
 }
 
+func (tx *Tx) additions() (ops []Op) {
+	if len(tx.added) == 0 {
+		return nil
+	}
+	for _, key := range sortedKeys(tx.added) {
+		ops = append(ops, tx.added[key]...)
+	}
+	return ops
+}
+
 // value returns what the transaction sees of a key, or nil if it does not exist.
 func (tx *Tx) value(key string) (*pb.Value, error) {
 	if err := tx.fetch([]string{key}); err != nil {
+		return nil, err
+	}
+	if err := tx.settle(key); err != nil {
 		return nil, err
 	}
 	if writes, isWritten := tx.written[key]; isWritten {

@@ -40,13 +40,19 @@ type txLog struct {
 	// Its least written key, or else that of its first read.
 	key       string
 	hasWrites bool
+	hasRanges bool
 	// When its first call was sent, and the shortest time after that for which a response lets it stand for a point.
 	startedAt     time.Time
 	pointLifetime time.Duration
 }
 
-// point returns the point that the log stands for. That of an empty log is never fresh.
-func (l *txLog) point() point { return point{freshUntil: l.startedAt.Add(l.pointLifetime)} }
+// point returns the point that the log stands for. That of a log without keys is never fresh.
+func (l *txLog) point() point {
+	if l.key == "" {
+		return point{}
+	}
+	return point{freshUntil: l.startedAt.Add(l.pointLifetime)}
+}
 
 // keyFor returns the key whose leader should get a request with these operations, of which a commit may have none.
 func (l *txLog) keyFor(operations []*pb.Operation) string {
@@ -66,21 +72,52 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 		l.key, l.hasWrites = key, writes
 	}
 	for _, part := range chunks(wire) {
-		sentAt := time.Now()
-		request := &pb.ExecuteRequest{Log: l.encoded, Operations: part, OnlyReads: together, Conflicts: l.turn.conflicts, Place: l.turn.place}
-		request.LastRunMilliseconds, request.WaitMilliseconds = l.turn.lastRunMs, l.turn.waitMs
-		response, err := l.transport.execute(ctx, request, read)
+		response, err := l.advance(ctx, &pb.ExecuteRequest{Operations: part, OnlyReads: together})
 		if err != nil {
 			return nil, err
 		}
-		lifetime := time.Duration(response.PointLifetimeMilliseconds) * time.Millisecond
-		if l.startedAt.IsZero() {
-			l.startedAt, l.pointLifetime = sentAt, lifetime
-		}
-		l.pointLifetime = shorter(l.pointLifetime, lifetime)
-		l.encoded, results = response.Log, append(results, response.Results...)
+		results = append(results, response.Results...)
 	}
 	return results, nil
+}
+
+// advance completes a request, sends it, and keeps the log of its response.
+func (l *txLog) advance(ctx context.Context, request *pb.ExecuteRequest) (*pb.ExecuteResponse, error) {
+	sentAt := time.Now()
+	request.Log, request.Conflicts, request.Place = l.encoded, l.turn.conflicts, l.turn.place
+	request.LastRunMilliseconds, request.WaitMilliseconds = l.turn.lastRunMs, l.turn.waitMs
+	response, err := l.transport.execute(ctx, request, read)
+	if err != nil {
+		return nil, err
+	}
+	lifetime := time.Duration(response.PointLifetimeMilliseconds) * time.Millisecond
+	if l.startedAt.IsZero() {
+		l.startedAt, l.pointLifetime = sentAt, lifetime
+	}
+	l.encoded, l.pointLifetime = response.Log, shorter(l.pointLifetime, lifetime)
+	return response, nil
+}
+
+// readRange reads a range as it is after some writes, which it leaves out of the log.
+func (l *txLog) readRange(ctx context.Context, writes []Op, wanted *pb.ItemRange) (*pb.ItemRangeResult, error) {
+	wire, err := plainOps(writes)
+	if err != nil {
+		return nil, err
+	}
+	// After a failure, the log must not keep some of the writes.
+	next, parts := *l, chunks(append(wire, &pb.Operation{Item: &pb.ItemOperation{Range: wanted}}))
+	var response *pb.ExecuteResponse
+	for i, part := range parts {
+		if response, err = next.advance(ctx, &pb.ExecuteRequest{Operations: part, ForgetsWrites: i == len(parts)-1}); err != nil {
+			return nil, err
+		}
+	}
+	if len(response.Ranges) != 1 {
+		return nil, resultsMissing().ofRead()
+	}
+	next.hasRanges = true
+	*l = next
+	return response.Ranges[0], nil
 }
 
 // validate reports a conflict unless all reads have held at one instant. The log must have no writes.

@@ -149,6 +149,17 @@ impl Error {
         ))
     }
 
+    /// A node of 0.9 has ignored an option.
+    pub(crate) fn unknown_listing_option(endpoint: &str) -> Error {
+        let report = errors::Diagnostic::new(
+            errors::UPGRADE_UNFINISHED,
+            "the node does not know an option of this listing",
+            "it is older than this client",
+            "upgrade all nodes before their clients",
+        );
+        Error::Rejected(Detail::of(report, endpoint))
+    }
+
     /// An error that the client has found by itself, in the variant that a node's answer would have.
     pub(crate) fn of_client(report: errors::Diagnostic) -> Error {
         classify_detail(Detail::of(report, THE_CLIENT), None)

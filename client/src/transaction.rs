@@ -15,6 +15,7 @@ mod points;
 mod ranges;
 mod retries;
 mod run;
+mod unsent;
 
 pub use guard::Guard;
 pub use handle::Transaction;

@@ -79,6 +79,13 @@ class Cases(Case):
         part, key = self.locate(tx, step["key"])
         if step["op"] == "get":
             self.check(step, part.get(key))
+        elif step["op"] == "incr":
+            part.incr(key, step["value"])
+        elif step["op"] in ("ls", "count"):
+            options = {name: key + step[name] for name in ("after", "before") if name in step}
+            options |= {name: step[name] for name in ("reverse", "limit") if name in step}
+            found = getattr(part, step["op"])(key, **options)
+            self.check(step, [name.removeprefix(key) for name in found] if step["op"] == "ls" else found)
         elif step["op"] in ("put", "delete", "merge_patch", "json_patch") and "if" not in step:
             call(part, step, key)
         else:

@@ -166,15 +166,7 @@ impl Keys {
         if !page.confirms_options
             && (request.usage || !request.before.is_empty() || !request.order_by.is_empty())
         {
-            let (message, cause) =
-                ("the node does not know an option of this listing", "it is older than this client");
-            let report = Diagnostic::new(
-                errors::UPGRADE_UNFINISHED,
-                message,
-                cause,
-                "upgrade all nodes before their clients",
-            );
-            return Err(Error::Rejected(Detail::of(report, &node.address)));
+            return Err(Error::unknown_listing_option(&node.address));
         }
         Ok((page, node.address.clone()))
     }

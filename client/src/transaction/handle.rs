@@ -106,7 +106,16 @@ impl Transaction {
         self.one(Operation::test_and_set(key, old, new)).await.map(drop)
     }
 
-    /// Adds `by` to the number at `key` and returns the sum. A missing key counts as zero.
+    /// Adds `by` to the number at `key` when the transaction commits. A missing key counts as zero, and a TTL keeps running.
+    ///
+    /// It reads nothing, so other writes of the key cause no conflict unless the transaction also reads or lists it. The
+    /// commit fails if the value is no number.
+    pub async fn incr(&self, key: &str, by: &Value) -> Result<(), Error> {
+        let addition = Operation { collection: self.collection.clone(), ..Operation::add_on_number(key, by) };
+        self.run.lock().await.as_mut().ok_or_else(has_ended)?.add(&addition)
+    }
+
+    /// Like [`Transaction::incr`], but it reads the key and returns the sum.
     pub async fn add_on_number(&self, key: &str, by: &Value) -> Result<Option<Value>, Error> {
         Ok(self.one(Operation::add_on_number(key, by)).await?.value)
     }

@@ -7,9 +7,11 @@
 //! 3. A call carries only the entries of its own keys, so it does not grow with the transaction.
 
 use super::draft::Turn;
-use super::log::{OPERATIONS_PER_CALL_MAX, Reads, keep_reads};
+use super::log::{OPERATIONS_PER_CALL_MAX, Reads, check_answers, keep_reads};
 use super::points::Decider;
+use super::ranges::covers;
 use super::retries::Retry;
+use super::unsent::Unsent;
 use crate::attempts::Effect;
 use crate::batch::{Answer, Answers, Operation};
 use crate::collection::Collection;
@@ -38,11 +40,11 @@ pub(super) struct CollectionPart {
     /// The latest entry of each key, and the entries without a key.
     log: BTreeMap<String, Bytes>,
     further_entries: Vec<Bytes>,
-    /// The unconditional puts, which wait for the commit or for the next operation on their keys.
-    unsent: BTreeMap<String, Operation>,
+    unsent: Unsent,
     reads: Reads,
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
+    /// An unsent addition does not count yet.
     written: BTreeSet<String>,
     /// The prefixes that were listed or counted.
     prefixes: BTreeSet<String>,
@@ -78,9 +80,9 @@ impl CollectionPart {
     /// Runs operations in order.
     pub(super) async fn run(&mut self, operations: &[Operation], turn: &mut Turn) -> Result<Answers, Error> {
         let answers = if operations.iter().all(Operation::is_unconditional_put) {
-            self.unsent.extend(operations.iter().map(|put| (put.key().to_owned(), put.clone())));
+            operations.iter().for_each(|put| self.unsent.put(put));
             vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]
-        } else if operations.iter().all(|o| o.is_get() && !self.written.contains(o.key())) {
+        } else if operations.iter().all(|o| o.is_get() && !self.is_written(o.key())) {
             self.fetch(operations.iter().map(|get| get.key().to_owned()).collect(), turn).await?;
             operations.iter().filter_map(|get| self.reads.get(get.key()).cloned()).collect()
         } else {
@@ -98,6 +100,14 @@ impl CollectionPart {
         Ok(answers)
     }
 
+    pub(super) fn add(&mut self, addition: &Operation) {
+        self.unsent.add(addition);
+    }
+
+    fn is_written(&self, key: &str) -> bool {
+        self.written.contains(key) || self.unsent.contains(key)
+    }
+
     /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected keys.
     async fn fetch(&mut self, mut keys: BTreeSet<String>, turn: &mut Turn) -> Result<(), Error> {
         if let Some(ExpectedItems { keys, prefixes, commit_bytes: Some(size_bytes), .. }) = &self.expected {
@@ -105,7 +115,7 @@ impl CollectionPart {
             turn.reservation = Some(self.decider().reserve(keys, prefixes, self.retry, *size_bytes).await?);
         }
         keys.extend(self.expected.take().into_iter().flat_map(|expected| expected.keys));
-        keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
+        keys.retain(|key| !self.reads.contains_key(key) && !self.is_written(key));
         while !keys.is_empty() {
             let gets: Vec<_> =
                 keys.iter().take(OPERATIONS_PER_CALL_MAX).map(|key| Operation::get(key)).collect();
@@ -116,25 +126,32 @@ impl CollectionPart {
         Ok(())
     }
 
-    /// Has the node evaluate operations, after the unsent puts of their keys.
+    /// Has the node evaluate operations, after the unsent writes of their keys.
     async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
-        let unsent: Vec<Operation> =
-            keys.into_iter().filter_map(|key| self.unsent.get(key).cloned()).collect();
-        let all = Vec::from_iter(unsent.iter().chain(operations));
-        Ok(self.evaluate(&all).await?.split_off(unsent.len()))
+        let unsent = Vec::from_iter(keys.into_iter().flat_map(|key| self.unsent.of_key(key)).cloned());
+        self.evaluate(&unsent, operations).await
     }
 
-    async fn evaluate(&mut self, operations: &[&Operation]) -> Result<Answers, Error> {
-        let mut answers = Vec::new();
-        for part in operations.chunks(OPERATIONS_PER_CALL_MAX) {
+    /// Moves unsent writes into the log, and returns the results of the operations that follow them.
+    async fn evaluate(&mut self, unsent: &[Operation], operations: &[Operation]) -> Result<Answers, Error> {
+        for write in unsent {
+            // Unless a write precedes it, an addition now reads its key.
+            if self.written.insert(write.key().to_owned()) {
+                self.used.insert(write.key().to_owned());
+            }
+        }
+        let (all, mut answers) = (Vec::from_iter(unsent.iter().chain(operations)), Vec::new());
+        for part in all.chunks(OPERATIONS_PER_CALL_MAX) {
             let keys: BTreeSet<&str> = part.iter().map(|operation| operation.key()).collect();
             let log = keys.iter().filter_map(|key| self.log.get(*key).cloned()).collect();
             let items = part.iter().map(|operation| operation.to_item()).collect();
+            let sent = unsent.iter().skip(answers.len()).take(part.len());
             answers.extend(self.call(log, items).await?.0);
-            keys.into_iter().for_each(|key| drop(self.unsent.remove(key)));
+            sent.for_each(|write| self.unsent.remove_first(write.key()));
         }
-        Ok(answers)
+        check_answers(unsent, &answers)?;
+        Ok(answers.split_off(unsent.len()))
     }
 
     /// Lists one page of keys, or counts them.
@@ -144,13 +161,11 @@ impl CollectionPart {
         turn: &mut Turn,
     ) -> Result<v1::ItemRangeResult, Error> {
         self.fetch(BTreeSet::new(), turn).await?;
-        let following = self.written.range(range.prefix.clone()..);
-        let written: Vec<String> =
-            following.take_while(|key| key.starts_with(&range.prefix)).cloned().collect();
-        let unsent: Vec<Operation> = written.iter().filter_map(|key| self.unsent.get(key).cloned()).collect();
-        self.evaluate(&Vec::from_iter(&unsent)).await?;
+        self.evaluate(&self.unsent.select(|key| covers(&range, key)), &[]).await?;
         self.prefixes.insert(range.prefix.clone());
-        let log = written.iter().filter_map(|key| self.log.get(key).cloned()).collect();
+        let following = self.written.range(range.prefix.clone()..);
+        let written = following.take_while(|key| key.starts_with(&range.prefix));
+        let log = written.filter_map(|key| self.log.get(key).cloned()).collect();
         let (_, mut ranges) =
             self.call(log, vec![v1::ItemOperation { range: Some(range), ..Default::default() }]).await?;
         ranges.pop().ok_or_else(|| Error::malformed_response("the server", "no result of a range"))
@@ -184,7 +199,7 @@ impl CollectionPart {
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        !self.written.is_empty()
+        !self.written.is_empty() || !self.unsent.is_empty()
     }
 
     /// What a commit needs to check its reads, and unless it `only_reads`, to apply its writes.
@@ -198,7 +213,7 @@ impl CollectionPart {
             items.push(v1::ItemOperation { log, only_reads, ..Default::default() }.into());
         }
         if !only_reads {
-            items.extend(self.unsent.values().map(Operation::to_wire));
+            items.extend(self.unsent.iter().map(Operation::to_wire));
         }
         items
     }

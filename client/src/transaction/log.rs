@@ -106,13 +106,20 @@ impl Log {
         Ok((response, node.address.clone()))
     }
 
-    async fn extend(&mut self, operations: &[Operation], only_reads: bool) -> Result<Answers, Error> {
-        let (request, sent) = (v1::ExecuteRequest { only_reads, ..self.request(operations) }, Instant::now());
-        let (response, endpoint) = self.call(&request).await?;
-        self.encoded = response.log;
+    /// Makes a call, and keeps the log that it returns.
+    async fn advance(&mut self, request: &v1::ExecuteRequest) -> Result<Response, Error> {
+        let sent = Instant::now();
+        let (mut response, endpoint) = self.call(request).await?;
+        self.encoded = core::mem::take(&mut response.log);
         let lifetime = Duration::from_millis(response.point_lifetime_milliseconds.into());
         let (_, shortest) = self.point_lifetime.get_or_insert((sent, lifetime));
         *shortest = lifetime.min(*shortest);
+        Ok((response, endpoint))
+    }
+
+    async fn extend(&mut self, operations: &[Operation], only_reads: bool) -> Result<Answers, Error> {
+        let request = v1::ExecuteRequest { only_reads, ..self.request(operations) };
+        let (response, endpoint) = self.advance(&request).await?;
         let answers = decode_results(response.results, operations.len(), &endpoint)?;
         // The key of any other result, such as one that is too long, may be missing from the log.
         let logged = operations
@@ -140,6 +147,20 @@ impl Log {
             keys.retain(|key| !reads.contains_key(key));
         }
         Ok(reads)
+    }
+
+    /// Lists one page of keys, or counts them. The commit then checks that range.
+    pub(super) async fn read_range(&mut self, range: v1::ItemRange) -> Result<v1::ItemRangeResult, Error> {
+        let mut request = self.request(&[]);
+        request.operations.push(v1::ItemOperation { range: Some(range), ..Default::default() }.into());
+        let (mut response, endpoint) = self.advance(&request).await?;
+        response.ranges.pop().ok_or_else(|| Error::malformed_response(&endpoint, "no result of a range"))
+    }
+
+    /// Leaves only its reads and ranges. The log must have a range, because a node of 0.9 would keep the writes of any other.
+    pub(super) async fn forget_writes(&mut self) -> Result<(), Error> {
+        let request = v1::ExecuteRequest { forgets_writes: true, ..self.request(&[]) };
+        self.advance(&request).await.map(drop)
     }
 
     /// Fails with a conflict unless all reads have held at one instant. The log must have no writes.

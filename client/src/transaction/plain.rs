@@ -5,11 +5,14 @@
 use super::failure::not_committed;
 use super::log::{Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
 use super::points::LARGE_COMMIT_BYTES;
+use super::ranges::covers;
+use super::unsent::Unsent;
 use crate::batch::{Answer, Answers, Operation};
 use crate::error::Error;
 use prost::Message;
 use proto::operations::OperationKind;
-use std::collections::{BTreeMap, BTreeSet};
+use proto::v1::{ItemRange, ItemRangeResult};
+use std::collections::BTreeSet;
 
 /// A longer log is not sent with further reads, because their traffic would grow quadratically.
 const CARRIED_LOG_BYTES_MAX: usize = 2048;
@@ -27,7 +30,7 @@ pub(super) struct Prefetch {
 #[derive(Debug)]
 pub(super) struct PlainPart {
     log: Log,
-    /// The log before its first write, if it has reserved keys.
+    /// The log before its first write, if it has reserved keys or ranges.
     reserving: Option<Log>,
     prefetch: Prefetch,
     reads: Reads,
@@ -37,10 +40,11 @@ pub(super) struct PlainPart {
     consistent: BTreeSet<String>,
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
-    /// The keys of its writes, which only the log can read.
+    /// Whether the log has a range.
+    has_listed: bool,
+    /// The keys of its writes, which only the log can read. An unsent addition does not count yet.
     written: BTreeSet<String>,
-    /// The puts that wait for the commit, or for the next call with the log.
-    unsent: BTreeMap<String, Operation>,
+    unsent: Unsent,
     /// The calls that have written or have read a write, for replaying them.
     calls: Vec<(Vec<Operation>, Answers)>,
 }
@@ -56,13 +60,14 @@ impl PlainPart {
             consistent: BTreeSet::new(),
             used: BTreeSet::new(),
             written: BTreeSet::new(),
-            unsent: BTreeMap::new(),
+            has_listed: false,
+            unsent: Unsent::default(),
             calls: Vec::new(),
         }
     }
 
     pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
-        if operations.iter().all(|o| o.is_get() && !self.written.contains(o.key())) {
+        if operations.iter().all(|o| o.is_get() && !self.is_written(o.key())) {
             let keys: BTreeSet<String> = operations.iter().map(|o| o.key().to_owned()).collect();
             self.fetch(keys.clone()).await?;
             self.used.extend(keys);
@@ -70,29 +75,59 @@ impl PlainPart {
         }
         if operations.iter().all(can_wait_for_commit) {
             self.written.extend(operations.iter().map(|put| put.key().to_owned()));
-            self.unsent.extend(operations.iter().map(|put| (put.key().to_owned(), put.clone())));
+            operations.iter().for_each(|put| self.unsent.put(put));
             return Ok(vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]);
         }
-        self.send_unsent().await?;
+        // Sending an addition would read its key.
+        let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
+        let needed = self.unsent.select(|key| keys.contains(key) || !self.unsent.has_addition(key));
+        self.send_unsent(&needed).await?;
         self.send(operations).await
     }
 
-    /// Completes the log, and returns the puts that the commit has to carry.
-    pub(super) async fn take_for_commit(&mut self) -> Result<Vec<Operation>, Error> {
-        self.complete_log().await?;
-        if self.unsent.len() > OPERATIONS_PER_CALL_MAX {
-            self.send_unsent().await?;
-        }
-        Ok(core::mem::take(&mut self.unsent).into_values().collect())
+    pub(super) fn add(&mut self, addition: &Operation) {
+        self.unsent.add(addition);
     }
 
-    async fn send_unsent(&mut self) -> Result<(), Error> {
-        let puts: Vec<Operation> = self.unsent.values().cloned().collect();
-        for part in puts.chunks(OPERATIONS_PER_CALL_MAX) {
+    /// Lists one page of keys, or counts them.
+    pub(super) async fn read_range(&mut self, range: ItemRange) -> Result<ItemRangeResult, Error> {
+        // A listing is no snapshot, so reading the other keys from one state would spare no validation.
+        self.prefetch.together = false;
+        self.send_unsent(&self.unsent.select(|key| covers(&range, key))).await?;
+        let result = self.log.read_range(range).await?;
+        self.has_listed = true;
+        self.note_reservation();
+        Ok(result)
+    }
+
+    /// Completes the log, and returns the writes that the commit has to carry.
+    pub(super) async fn take_for_commit(&mut self) -> Result<Vec<Operation>, Error> {
+        self.complete_log().await?;
+        if self.unsent.iter().count() > OPERATIONS_PER_CALL_MAX {
+            self.send_unsent(&self.unsent.select(|key| !self.unsent.has_addition(key))).await?;
+            let surplus = self.unsent.iter().count().saturating_sub(OPERATIONS_PER_CALL_MAX);
+            self.send_unsent(&Vec::from_iter(self.unsent.iter().take(surplus).cloned())).await?;
+        }
+        let writes = self.unsent.take();
+        let additions = writes.iter().filter(|write| !write.is_unconditional_put());
+        self.written.extend(additions.map(|addition| addition.key().to_owned()));
+        Ok(writes)
+    }
+
+    /// Moves these unsent writes into the log.
+    async fn send_unsent(&mut self, writes: &[Operation]) -> Result<(), Error> {
+        for part in writes.chunks(OPERATIONS_PER_CALL_MAX) {
             let answers = self.send(part).await?;
-            // A put that has failed stays, so that the closure cannot commit without it.
+            // A write that has failed stays, with the later ones of its key, so that the closure cannot commit without it.
+            let mut failed = BTreeSet::new();
+            for (write, answer) in part.iter().zip(&answers) {
+                if answer.is_err() {
+                    failed.insert(write.key());
+                } else if !failed.contains(write.key()) {
+                    self.unsent.remove_first(write.key());
+                }
+            }
             check_answers(part, &answers)?;
-            part.iter().for_each(|put| drop(self.unsent.remove(put.key())));
         }
         Ok(())
     }
@@ -114,11 +149,22 @@ impl PlainPart {
     }
 
     pub(super) fn has_reads(&self) -> bool {
-        !self.used.is_empty()
+        !self.used.is_empty() || self.has_listed
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        !self.written.is_empty()
+        !self.written.is_empty() || !self.unsent.is_empty()
+    }
+
+    fn is_written(&self, key: &str) -> bool {
+        self.written.contains(key) || self.unsent.contains(key)
+    }
+
+    /// Follows a read with the log, which reserves what it reads in a retry.
+    fn note_reservation(&mut self) {
+        if self.log.is_retried() && self.calls.is_empty() {
+            self.reserving = Some(self.log.clone());
+        }
     }
 
     /// Adds the keys to `reads`.
@@ -127,7 +173,7 @@ impl PlainPart {
         if together || !keys.is_disjoint(&self.prefetch.keys) {
             keys.append(&mut self.prefetch.keys);
         }
-        keys.retain(|key| !self.reads.contains_key(key) && !self.written.contains(key));
+        keys.retain(|key| !self.reads.contains_key(key) && !self.is_written(key));
         let listed: Vec<String> = keys.iter().cloned().collect();
         if self.calls.is_empty() && self.log.size_bytes() > CARRIED_LOG_BYTES_MAX {
             self.reads.extend(self.log.separate_for_reads().read(listed, false).await?);
@@ -137,8 +183,8 @@ impl PlainPart {
             self.consistent = keys;
         } else {
             self.reads.extend(self.log.read(listed, false).await?);
-            if self.log.is_retried() && self.calls.is_empty() && !keys.is_empty() {
-                self.reserving = Some(self.log.clone());
+            if !keys.is_empty() {
+                self.note_reservation();
             }
         }
         Ok(())
@@ -176,7 +222,7 @@ impl PlainPart {
     }
 
     pub(super) fn is_known_consistent(&self) -> bool {
-        self.used.len() <= 1 || self.used.is_subset(&self.consistent)
+        !self.has_listed && (self.used.len() <= 1 || self.used.is_subset(&self.consistent))
     }
 
     /// Releases the keys that a retry has reserved, by committing its reads. Otherwise the reservations expire.
@@ -192,7 +238,12 @@ impl PlainPart {
     }
 
     /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
-    pub(super) async fn validate(&self) -> Result<(), Error> {
+    pub(super) async fn validate(&mut self) -> Result<(), Error> {
+        if self.has_listed {
+            return self.log_of_reads().await?.validate().await;
+        }
+        // The reads must not wait for their own reservations.
+        self.release().await;
         if self.is_known_consistent() {
             return Ok(());
         }
@@ -206,8 +257,11 @@ impl PlainPart {
 
     /// Returns a log without writes. If that commits, its state explains every result that the closure has seen.
     pub(super) async fn log_of_reads(&mut self) -> Result<Log, Error> {
-        if !self.has_writes() {
+        if !self.has_writes() || self.has_listed {
             self.complete_log().await?;
+            if !self.calls.is_empty() {
+                self.log.forget_writes().await?;
+            }
             self.leave_release_to_commit();
             return Ok(self.log.clone());
         }
@@ -228,6 +282,7 @@ impl PlainPart {
 
     /// What the next run should fetch. With `together`, it is expected to end without a commit.
     pub(super) fn into_prefetch(mut self, together: bool) -> Prefetch {
+        let together = together && !self.has_listed;
         self.used.retain(|key| together || self.reads.contains_key(key));
         Prefetch { keys: self.used, together }
     }

@@ -1,22 +1,21 @@
-//! Lists and counts the keys of a collection in a transaction.
+//! Lists and counts keys of either kind in a transaction.
 
 use super::handle::Transaction;
-use crate::Entry;
-use crate::error::Error;
+use crate::error::{Error, THE_CLIENT};
+use crate::{Entry, Listing};
 use proto::client_api::value_from_wire;
-use proto::v1::{ItemRange, RangeItem};
+use proto::v1::{ItemRange, ItemRangeResult, RangeItem};
 
 /// The most keys that a node returns in one call.
 const PAGE_KEYS_MAX: u32 = 10_000;
 
 impl Transaction {
-    /// Counts the keys of this handle's collection that have a prefix, with the transaction's own writes. If another client changes
-    /// that number before the commit, the transaction runs again.
+    /// Counts the keys that have a prefix, with the transaction's own writes. If another client changes that number before the
+    /// commit, the transaction runs again. For plain keys, it does after any write of such a key.
     ///
     /// ```no_run
     /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
-    /// let concert = kv.collection("concert");
-    /// let is_booked = concert.transaction(|tx| async move {
+    /// let is_booked = kv.transaction(|tx| async move {
     ///     let has_room = tx.count("booking/").await? < 100;
     ///     if has_room {
     ///         tx.put("booking/ann", &client::Value::string("confirmed")).await?;
@@ -28,24 +27,18 @@ impl Transaction {
     /// # }
     /// ```
     pub async fn count(&self, prefix: &str) -> Result<u64, Error> {
-        let range = ItemRange { prefix: prefix.to_owned(), count_only: true, ..ItemRange::default() };
-        Ok(self.read_range(range).await?.count)
+        self.count_range(Listing::prefix(prefix)).await
     }
 
-    /// Lists up to `limit` keys of this handle's collection that have a prefix and follow the key `after`, in byte order and with
-    /// the transaction's own writes. If another client changes the result before the commit, for example by creating a key, the
-    /// transaction runs again.
+    /// Lists up to `limit` keys that have a prefix and follow the key `after`, in byte order and with the transaction's own writes.
+    /// If another client changes the result before the commit, for example by creating a key, the transaction runs again.
     pub async fn ls(
         &self,
         prefix: &str,
         after: Option<&str>,
         limit: Option<usize>,
     ) -> Result<Vec<(String, Entry)>, Error> {
-        let entry = |RangeItem { key, value, version }| match value_from_wire(value) {
-            Ok(value) => Ok((key, Entry { value, version })),
-            Err(e) => Err(Error::malformed_response("the server", &e.to_string())),
-        };
-        self.list(prefix, after, limit, false).await?.into_iter().map(entry).collect()
+        self.ls_range(listing_of(prefix, after, limit)).await
     }
 
     /// Like [`Transaction::ls`], without the values.
@@ -55,31 +48,88 @@ impl Transaction {
         after: Option<&str>,
         limit: Option<usize>,
     ) -> Result<Vec<String>, Error> {
-        Ok(self.list(prefix, after, limit, true).await?.into_iter().map(|item| item.key).collect())
+        self.ls_range_keys(listing_of(prefix, after, limit)).await
     }
 
-    async fn list(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: Option<usize>,
-        keys_only: bool,
-    ) -> Result<Vec<RangeItem>, Error> {
-        let (mut items, limit) = (Vec::<RangeItem>::new(), limit.unwrap_or(usize::MAX));
-        while items.len() < limit {
-            let range = ItemRange {
-                prefix: prefix.to_owned(),
-                after: items.last().map(|last| last.key.as_str()).or(after).unwrap_or_default().to_owned(),
-                limit: u32::try_from(limit - items.len()).unwrap_or(u32::MAX).min(PAGE_KEYS_MAX),
-                keys_only,
-                ..ItemRange::default()
-            };
-            let page = self.read_range(range).await?;
+    /// Like [`Transaction::ls`], for a listing with a prefix, bounds, a direction, a filter and a limit. It ignores `has_values`,
+    /// and refuses any other option.
+    pub async fn ls_range(&self, listing: Listing<'_>) -> Result<Vec<(String, Entry)>, Error> {
+        let entry = |RangeItem { key, value, version }| match value_from_wire(value) {
+            Ok(value) => Ok((key, Entry { value, version })),
+            Err(e) => Err(Error::malformed_response("the server", &e.to_string())),
+        };
+        self.list(listing, false).await?.into_iter().map(entry).collect()
+    }
+
+    /// Like [`Transaction::ls_range`], without the values.
+    pub async fn ls_range_keys(&self, listing: Listing<'_>) -> Result<Vec<String>, Error> {
+        Ok(self.list(listing, true).await?.into_iter().map(|item| item.key).collect())
+    }
+
+    /// Like [`Transaction::count`], with the options of [`Transaction::ls_range`]. It ignores the limit.
+    pub async fn count_range(&self, listing: Listing<'_>) -> Result<u64, Error> {
+        Ok(self.page(ItemRange { count_only: true, ..range_of(listing)? }).await?.count)
+    }
+
+    async fn list(&self, listing: Listing<'_>, keys_only: bool) -> Result<Vec<RangeItem>, Error> {
+        let (mut items, mut range) = (Vec::new(), ItemRange { keys_only, ..range_of(listing)? });
+        let mut left = listing.limit.unwrap_or(u64::MAX);
+        while left > 0 {
+            range.limit = u32::try_from(left).unwrap_or(u32::MAX).min(PAGE_KEYS_MAX);
+            let page = self.page(range.clone()).await?;
+            left = if page.is_more { left.saturating_sub(ring::to_u64(page.items.len())) } else { 0 };
+            let Some(last) = page.items.last() else { break };
+            range.after.clone_from(&last.key);
             items.extend(page.items);
-            if !page.is_more {
-                break;
-            }
         }
         Ok(items)
     }
+
+    async fn page(&self, range: ItemRange) -> Result<ItemRangeResult, Error> {
+        let has_new_option = range.reverse || !range.before.is_empty() || range.filter.is_some();
+        let page = self.read_range(range).await?;
+        if has_new_option && !page.confirms_options {
+            return Err(Error::unknown_listing_option(THE_CLIENT));
+        }
+        Ok(page)
+    }
+}
+
+fn listing_of<'a>(prefix: &'a str, after: Option<&'a str>, limit: Option<usize>) -> Listing<'a> {
+    Listing { prefix, after: after.unwrap_or_default(), limit: limit.map(ring::to_u64), ..Listing::default() }
+}
+
+fn range_of(listing: Listing<'_>) -> Result<ItemRange, Error> {
+    let others = [
+        ("delimiter", !listing.delimiter.is_empty()),
+        ("order_by", !listing.order_by.is_empty()),
+        ("revision", listing.revision != 0),
+        ("snapshot", listing.snapshot.is_some()),
+        ("is_stale", listing.is_stale),
+        ("is_partial", listing.is_partial),
+    ];
+    if let Some((name, _)) = others.into_iter().find(|(_, is_set)| *is_set) {
+        return Err(Error::misuse(
+            "a transaction cannot list with this option",
+            format!("the listing has '{name}'"),
+            "use only the prefix, the bounds, the direction, the filter and the limit, or list outside the transaction",
+        ));
+    }
+    Ok(ItemRange {
+        prefix: listing.prefix.to_owned(),
+        after: listing.after.to_owned(),
+        before: listing.before.to_owned(),
+        reverse: listing.is_reversed,
+        filter: listing.filter.map(|filter| filter.0.clone()),
+        ..ItemRange::default()
+    })
+}
+
+/// Whether a key has the prefix of a range, and lies between its bounds.
+pub(super) fn covers(range: &ItemRange, key: &str) -> bool {
+    let (low, high) =
+        if range.reverse { (&range.before, &range.after) } else { (&range.after, &range.before) };
+    key.starts_with(&range.prefix)
+        && (low.is_empty() || low.as_str() < key)
+        && (high.is_empty() || key < high.as_str())
 }

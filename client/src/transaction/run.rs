@@ -132,15 +132,32 @@ impl Run {
         Ok(merge(&order, plain, items))
     }
 
+    /// Leaves an addition to the commit.
+    pub(super) fn add(&mut self, addition: &Operation) -> Result<(), Error> {
+        self.admit_all(core::slice::from_ref(addition))?;
+        match &mut self.items {
+            Some(part) if addition.collection.is_some() => part.add(addition),
+            _ => self.plain.add(addition),
+        }
+        Ok(())
+    }
+
     /// Lists one page of keys, or counts them.
     pub(super) async fn read_range(
         &mut self,
         collection: Option<&str>,
         range: ItemRange,
     ) -> Result<ItemRangeResult, Error> {
-        let chosen = collection.ok_or_else(plain_range).and_then(|name| self.choose_collection(name));
-        chosen.inspect_err(|error| self.misuse = Some(error.clone()))?;
-        self.items.as_mut().ok_or_else(plain_range)?.read_range(range, &mut self.turn).await
+        match collection {
+            Some(name) => {
+                self.choose_collection(name).inspect_err(|error| self.misuse = Some(error.clone()))?
+            }
+            None => self.uses_plain_keys = true,
+        }
+        match &mut self.items {
+            Some(part) if collection.is_some() => part.read_range(range, &mut self.turn).await,
+            _ => self.plain.read_range(range).await,
+        }
     }
 
     /// Takes all operations of a transaction, and leaves as many as possible to the commit. With `prepares`, those on plain keys
@@ -185,10 +202,7 @@ impl Run {
             (Err(error), None) => Err(self.validated(error).await),
             (Ok(out), None) => match self.commit().await {
                 Ok(committed) => Ok((out, self.staged_answers(committed))),
-                // The closure has ignored an error, which may follow from inconsistent reads.
-                Err(Failure::Run(error)) if error.has_code(errors::TRANSACTION_OPERATION_FAILED) => {
-                    Err(self.validated(error).await)
-                }
+                Err(Failure::Run(error)) if may_follow_from_reads(&error) => Err(self.validated(error).await),
                 Err(failure) => Err(failure),
             },
         };
@@ -204,7 +218,7 @@ impl Run {
                 "hold kv.collection(name).lease_by_id(id)",
             )));
         }
-        let puts = self.plain.take_for_commit().await.map_err(Failure::Run)?;
+        let unsent = self.plain.take_for_commit().await.map_err(Failure::Run)?;
         let has_writes = self.has_writes();
         let only_reads_one_kind = !has_writes && self.staged.is_empty() && !self.is_mixed();
         if only_reads_one_kind && self.guards.is_empty() {
@@ -228,7 +242,7 @@ impl Run {
             deadline: self.deadline,
             log: self.uses_plain_keys.then_some(self.plain.log()),
             // A transaction is either a closure or a list of operations.
-            operations: if puts.is_empty() { &self.staged } else { &puts },
+            operations: if unsent.is_empty() { &self.staged } else { &unsent },
             collection,
             has_writes,
         };
@@ -254,8 +268,7 @@ impl Run {
 
     async fn validate(&mut self) -> Result<(), Failure> {
         let Some(part) = self.items.as_ref().filter(|part| part.has_reads() && self.plain.has_reads()) else {
-            // The reads of a collection have one revision. Those of plain keys must not wait for their own reservations.
-            self.plain.release().await;
+            // The reads of a collection have one revision.
             return self.plain.validate().await.map_err(Failure::Run);
         };
         let log = self.plain.log_of_reads().await.map_err(Failure::Run)?;
@@ -291,12 +304,11 @@ impl Run {
     }
 }
 
-fn plain_range() -> Error {
-    Error::misuse(
-        "plain keys cannot be listed or counted in a transaction; nothing was applied",
-        "they are spread over all partitions, so no commit could notice a new one",
-        "keep those keys in a collection, and use tx.collection(name)",
-    )
+/// Whether inconsistent reads may have led to a denial: the closure has ignored an error, or has made an addition that fails.
+fn may_follow_from_reads(denial: &Error) -> bool {
+    [errors::TRANSACTION_OPERATION_FAILED, errors::VALUE_WRONG_TYPE, errors::SUM_NOT_FINITE]
+        .into_iter()
+        .any(|code| denial.has_code(code))
 }
 
 /// An outage does not follow from what was read, and an unknown outcome must never lead to a retry.

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::faulty::FaultyNode;
-use client::{Answer, Client, Condition, Error, Keys, Operation, Patch, Ttl, Value};
+use client::{Answer, Client, Condition, Error, Keys, Listing, Operation, Patch, Transaction, Ttl, Value};
 use serde_json::Value as Json;
 use std::time::Duration;
 
@@ -103,11 +103,29 @@ impl Run<'_> {
         Ok(answer)
     }
 
+    async fn in_transaction(&self, tx: &Transaction, step: &Json) -> Result<(), Error> {
+        let Arguments { key, value: by, .. } = self.arguments(step);
+        let collection = self.collection_of(step["key"].as_str().unwrap());
+        let part = collection.map_or_else(|| tx.clone(), |name| tx.collection(name));
+        let bound = |name: &str| step[name].as_str().map(|rest| format!("{key}{rest}")).unwrap_or_default();
+        let (after, before, mut listing) = (bound("after"), bound("before"), Listing::prefix(&key));
+        (listing.after, listing.before) = (after.as_str(), before.as_str());
+        (listing.is_reversed, listing.limit) = (step["reverse"] == true, step["limit"].as_u64());
+        let found: Json = match step["op"].as_str().unwrap() {
+            "incr" => return part.incr(&key, &by).await,
+            "ls" => part.ls_range_keys(listing).await?.iter().map(|name| name.strip_prefix(&key)).collect(),
+            "count" => part.count_range(listing).await?.into(),
+            _ => return check(step, tx.run(&[self.operation(step)]).await?.remove(0)),
+        };
+        assert_eq!(found, step["result"], "{step}");
+        Ok(())
+    }
+
     async fn step(&self, step: &Json) -> Result<(), Error> {
         if let Some(steps) = step.get("transaction") {
-            let body = |tx: client::Transaction| async move {
+            let body = |tx: Transaction| async move {
                 for step in list(steps) {
-                    check(step, tx.run(&[self.operation(step)]).await?.remove(0))?;
+                    self.in_transaction(&tx, step).await?;
                 }
                 Ok(())
             };

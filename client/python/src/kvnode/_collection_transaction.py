@@ -5,14 +5,13 @@ Invariants:
 2. A retry reserves its keys before it chooses that revision.
 """
 
-import math
+from collections.abc import Sequence
 from typing import Any
 
 from . import _wire
 from ._commit import Draft, release
 from ._holding import Holding
 from ._lease import LeaseOrId, lease_id
-from ._listing import PAGE_KEYS, up_to_exact_key
 from ._log import OPERATIONS_PER_CALL_MAX, ItemLog, Turn
 from ._operation import Operation
 from ._points import Decider, Reservation
@@ -56,27 +55,6 @@ class CollectionTransaction(Transaction):
         attached = lease_id(self._name, lease) or None
         return self._overwrite(Operation.put(key, value, ttl=ttl, lease=attached, keep_ttl=keep_ttl))
 
-    async def ls(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> list[str]:
-        """Returns the keys with a prefix, in order. It starts behind the key `after`.
-
-        The function runs again if another client adds, changes or deletes one of them before the commit. If the listing
-        has ended at `limit`, later keys do not matter.
-        """
-        if limit is not None and limit < 0:
-            raise ValueError("limit must not be negative")
-        keys: list[str] = []
-        while page_keys := min((math.inf if limit is None else limit) - len(keys), PAGE_KEYS):
-            page = await self._read_range(prefix, after=keys[-1] if keys else after, limit=page_keys, keys_only=True)
-            listed = [item["key"] for item in page["items"]]
-            if not page["is_more"] or len(keys) + len(listed) == limit:
-                return keys + listed
-            keys += up_to_exact_key(listed, "list them outside a transaction")
-        return keys
-
-    async def count(self, prefix: str = "") -> int:
-        """Returns the number of keys with a prefix. The function runs again if that changes before the commit."""
-        return int((await self._read_range(prefix, count_only=True))["count"])
-
     def _choose(self, name: str) -> None:
         _wire.check_collection(name)
         self._log.collection = self._name or name
@@ -100,25 +78,17 @@ class CollectionTransaction(Transaction):
         expected, self._expected = self._expected, ()
         return await self._log.read(list(dict.fromkeys([*keys, *expected])))
 
-    async def _read_range(self, prefix: str, **fields: object) -> Message:
-        async with self._reading:
-            self._check_open()
-            await self._reserve()
-            self._prefixes[prefix] = None
-            written = [key for key in self._operations if key.startswith(prefix)]
-            writes = [operation for key in written for operation in self._operations[key]]
-            if "count_only" in fields:
-                # Whether a write changes the count depends on whether its key exists.
-                await self._fetch(written)
-            return await self._log.read_range({"prefix": prefix, **fields}, writes)
+    async def _read_range(self, wanted: Message, writes: Sequence[Operation]) -> Message:
+        await self._reserve()
+        self._prefixes[wanted["prefix"]] = None
+        if "count_only" in wanted:
+            # Whether a write changes the count depends on whether its key exists.
+            await self._fetch([operation._key for operation in writes])
+        return await self._log.read_range(wanted, writes)
 
     @property
     def _has_read(self) -> bool:
         return bool(self._used or self._prefixes)
-
-    @property
-    def _is_used(self) -> bool:
-        return super()._is_used or self._has_read
 
     def _add_reads(self, draft: Draft) -> None:
         """Makes the commit check the reads, and write nothing."""
@@ -129,9 +99,9 @@ class CollectionTransaction(Transaction):
         operations, logged = self._all_operations(), list(self._used)
         draft.has_writes |= any(operation._is_write for operation in operations)
         if len(operations) > OPERATIONS_PER_CALL_MAX:
-            self._prepared = await self._log.prepare(operations)
-            logged += (operation._key for operation in operations)
-            operations = []
+            prepared, operations = self._split_off_additions()
+            self._prepared = await self._log.prepare(prepared)
+            logged += (operation._key for operation in prepared)
         draft.operations += self._log.for_commit(logged)
         draft.operations += (operation._encode(self._name) for operation in operations)
         self._hand_over(draft)

@@ -1,6 +1,7 @@
 """The calls of `Transactions.Execute`, and the logs that they carry. A node evaluates every operation."""
 
 import abc
+import copy
 import functools
 import math
 import time
@@ -106,6 +107,7 @@ class PlainLog(Log):
 
     Attributes:
         first_key: The key of its first write, or else of its first read. A call without operations goes to its leader.
+        has_ranges: Whether it has a listing or a count.
         is_snapshot: Whether it has read one state, which a commit without writes does not compare with the current one.
     """
 
@@ -114,7 +116,7 @@ class PlainLog(Log):
         self.encoded = ""
         self.first_key: str | None = None
         self._only_reads = False
-        self.has_writes = self.is_snapshot = False
+        self.has_writes = self.has_ranges = self.is_snapshot = False
         # The time since its first call.
         self._age: Stopwatch | None = None
         self._point_lifetime_s = math.inf
@@ -122,26 +124,48 @@ class PlainLog(Log):
     @property
     def stands_for_point(self) -> bool:
         """Whether a commit with this log needs no point of its own."""
-        return bool(self.encoded) and self._age is not None and self._age.elapsed_s < self._point_lifetime_s
+        has_key = bool(self.encoded) and self.first_key is not None
+        return has_key and self._age is not None and self._age.elapsed_s < self._point_lifetime_s
 
-    async def _call(self, operations: Sequence[Operation], **flags: bool) -> Message:
-        turn, listed = self._turn, [operation._encode() for operation in operations]
-        request = {"log": self.encoded, "operations": listed, "conflicts": turn.conflicts, "place": turn.place, **flags}
+    async def _call(self, operations: list[Message], **flags: bool) -> Message:
+        turn = self._turn
+        request = {"log": self.encoded, "operations": operations, "conflicts": turn.conflicts, "place": turn.place}
+        request.update(flags)
         if turn.conflicts and operations:
             return await turn.wait(self._transport, METHOD, request, self.first_key)
         return await self._transport.call(METHOD, request, Effect.READ, self.first_key, turn.lane())
 
-    async def _execute(self, operations: Sequence[Operation]) -> list[Message]:
+    async def _advance(self, operations: Sequence[Operation], *ranges: Message, **flags: bool) -> Message:
+        """Makes a call, and keeps the log that it returns."""
         self._age = self._age or Stopwatch()
-        response = await self._call(operations, only_reads=self._only_reads)
+        response = await self._call([*(operation._encode() for operation in operations), *ranges], **flags)
         self.encoded = response["log"]
-        self.is_snapshot |= self._only_reads
         self._point_lifetime_s = min(self._point_lifetime_s, response["point_lifetime_milliseconds"] / 1000)
         for operation in operations:
             if self.first_key is None or (operation._is_write and not self.has_writes):
                 self.first_key, self.has_writes = operation._key, operation._is_write
-        results: list[Message] = response["results"]
+        return response
+
+    async def _execute(self, operations: Sequence[Operation]) -> list[Message]:
+        results: list[Message] = (await self._advance(operations, only_reads=self._only_reads))["results"]
+        self.is_snapshot |= self._only_reads
         return results
+
+    async def with_range(self, wanted: Message, writes: Sequence[Operation]) -> tuple["PlainLog", Message]:
+        """Lists or counts keys as they would be after these writes. Also returns a log that adds only the reads."""
+        log = copy.copy(self)
+        earlier, last = writes[: 1 - OPERATIONS_PER_CALL_MAX], writes[1 - OPERATIONS_PER_CALL_MAX :]
+        await log.prepare(earlier)
+        response = await log._advance(last, {"item": {"range": wanted}}, forgets_writes=True)
+        raise_failure(last, response["results"])
+        log.has_ranges, log.has_writes = True, False
+        return log, response["ranges"][0]
+
+    async def forget_writes(self) -> None:
+        """Leaves only the reads and ranges. The log must have a range, because 0.9 does not know this."""
+        if self.has_writes:
+            await self._advance([], forgets_writes=True)
+            self.has_writes = False
 
     async def read_together(self, keys: Sequence[str]) -> dict[str, Message | None]:
         """Like `read`, but the log's first call reads one state."""

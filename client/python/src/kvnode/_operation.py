@@ -96,6 +96,10 @@ class Operation:
     def _overwrites(self) -> bool:
         return self._kind in ("put", "delete")
 
+    @property
+    def _adds(self) -> bool:
+        return self._kind == "add_on_number"
+
     def _encode(self, collection: str = "") -> Message:
         """Returns it as an operation on a key of this collection, or with an empty name, on a plain key."""
         if collection:

@@ -44,7 +44,7 @@ class PlainTransaction(Transaction):
         self._unlogged: list[str] = []
         # Whether all that was read so far is known to have held at one instant.
         self._is_consistent = True
-        # Whether the log has reserved keys and has no writes yet, so that validating it releases them.
+        # Whether the log has reserved keys or ranges and has no writes yet, so that validating it releases them.
         self._must_release = False
 
     def collection(self, name: str) -> CollectionTransaction:
@@ -83,6 +83,18 @@ class PlainTransaction(Transaction):
         self._is_consistent = together or (is_first and len(keys) == 1)
         return found
 
+    async def _read_range(self, wanted: Message, writes: Sequence[Operation]) -> Message:
+        # If a patch or an addition fails, that follows from its key.
+        await self._fetch([operation._key for operation in writes if not operation._overwrites])
+        self._log, result = await self._log.with_range(wanted, writes)
+        self._is_consistent = False
+        self._must_release |= self._turn.conflicts > 0
+        return result
+
+    @property
+    def _has_read(self) -> bool:
+        return bool(self._used) or self._log.has_ranges
+
     def _check_unchanged(self, found: dict[str, Message | None]) -> None:
         if any(self._reads[key] != state for key, state in found.items()):
             raise reads_have_changed()
@@ -100,6 +112,10 @@ class PlainTransaction(Transaction):
 
     async def _validate_failed(self) -> None:
         """Raises `ConflictError` unless the reads of a failed attempt have held at one instant."""
+        if self._log.has_ranges:
+            await self._log.forget_writes()
+            await self._validate_read_only()
+            return
         await self._release()
         if not self._is_consistent:
             log = PlainLog(self._transport, self._turn)
@@ -118,7 +134,9 @@ class PlainTransaction(Transaction):
 
     async def _add_reads(self, draft: Draft, is_mixed: bool) -> None:
         # The log of a failed attempt may have writes. And a collection's reads must hold together with current ones.
-        if self._log.has_writes or (is_mixed and self._log.is_snapshot):
+        if self._log.has_ranges:
+            await self._log.forget_writes()
+        elif self._log.has_writes or (is_mixed and self._log.is_snapshot):
             self._log, self._unlogged = PlainLog(self._transport, self._turn), list(self._used)
         await self._complete_log()
         self._must_release = False
@@ -127,11 +145,12 @@ class PlainTransaction(Transaction):
     async def _add_writes(self, draft: Draft) -> None:
         operations = self._all_operations()
         # A patch may fail because the function has seen inconsistent reads, which a denial would not show.
-        has_patch = not self._listed and not all(operation._overwrites for operation in operations)
+        has_patch = not self._listed and not all(operation._overwrites or operation._adds for operation in operations)
+        unsent = operations
         if has_patch or len(operations) > OPERATIONS_PER_CALL_MAX:
-            self._is_consistent &= all(operation._key in self._reads for operation in operations)
-            self._prepared = await self._log.prepare(operations)
-        else:
-            draft.operations += (operation._encode() for operation in operations)
+            prepared, unsent = self._split_off_additions()
+            self._is_consistent &= all(operation._key in self._reads for operation in prepared)
+            self._prepared = await self._log.prepare(prepared)
+        draft.operations += (operation._encode() for operation in unsent)
         if written := [operation._key for operation in operations if operation._is_write]:
             draft.has_writes, draft.least_written_key = True, min(written)

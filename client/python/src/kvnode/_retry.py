@@ -54,7 +54,7 @@ class TransactionAttempt:
                 list(self.collection._used),
                 list(self.collection._prefixes),
                 self._commit_bytes if has_written else None,
-                (self._has_failed or not has_written) and not self._uses_collection,
+                (self._has_failed or not has_written) and not self._uses_collection and not self.plain._log.has_ranges,
             )
         return TransactionAttempt(self._transport, self._holding, turn, forecast)
 
@@ -125,6 +125,11 @@ class TransactionAttempt:
     async def _commit(self, draft: Draft) -> None:
         try:
             self.results = await commit(self._transport, draft)
+        except Error as denial:
+            # The function may have made that addition only because its reads were inconsistent.
+            if denial.code in _wire.ADDITION_FAILED and self.plain._has_read:
+                await self._validate_failed()
+            raise
         finally:
             self._commit_bytes = draft.size_bytes
 

@@ -5,15 +5,17 @@ Writes wait in the client until the commit, so they cost no round trip of their 
 
 import abc
 import copy
-from collections.abc import Generator, Iterable, Sequence
+import math
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ._log import VALUE_OMITTED, Turn, error_code
+from ._listing import PAGE_KEYS, up_to_exact_key
+from ._log import OPERATIONS_PER_CALL_MAX, VALUE_OMITTED, Turn, error_code
 from ._operation import Operation, Patch
 from ._transport import Transport
 from ._values import Value
-from ._wire import Message, key_list
+from ._wire import Message, key_list, selection
 
 
 @dataclass(frozen=True)
@@ -86,6 +88,57 @@ class Transaction(abc.ABC):
         found = self._reads[key]
         return default if found is None else copy.deepcopy(found["value"])
 
+    async def ls(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> list[str]:
+        """Returns the keys with a prefix, in order. The arguments are those of `KeySpace.ls`.
+
+        The function runs again if another client adds, changes or deletes a key of that range before the commit. If the
+        listing has ended at `limit`, later keys do not matter.
+        """
+        if limit is not None and limit < 0:
+            raise ValueError("limit must not be negative")
+        keys: list[str] = []
+        while page_keys := min((math.inf if limit is None else limit) - len(keys), PAGE_KEYS):
+            wanted = _range(prefix, keys[-1] if keys else after, before, reverse) | selection(where, params)
+            page = await self._page({**wanted, "limit": page_keys, "keys_only": True})
+            listed = [item["key"] for item in page["items"]]
+            if not page["is_more"] or len(keys) + len(listed) == limit:
+                return keys + listed
+            keys += up_to_exact_key(listed, "list them outside a transaction")
+        return keys
+
+    async def count(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+    ) -> int:
+        """Returns the number of keys that `ls` would. The function runs again if that changes before the commit.
+
+        For plain keys, or with `where`, it does after any write in that range.
+        """
+        wanted = _range(prefix, after, before, reverse) | selection(where, params)
+        return int((await self._page({**wanted, "count_only": True}))["count"])
+
+    async def _page(self, wanted: Message) -> Message:
+        async with self._reading:
+            self._check_open()
+            writes = [each for key, of_key in self._operations.items() if _covers(wanted, key) for each in of_key]
+            return await self._read_range(wanted, writes)
+
     def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> Buffered:
         """Writes a key at the commit. It expires `ttl` after that, or with `keep_ttl` when it would have anyway."""
         return self._overwrite(Operation.put(key, value, ttl=ttl, keep_ttl=keep_ttl))
@@ -98,6 +151,20 @@ class Transaction(abc.ABC):
         """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
         return self._update(Operation.patch(key, patch))
 
+    def incr(self, key: str, by: float = 1) -> Buffered:
+        """Adds to a number at the commit. A missing key counts as zero, and a TTL keeps running.
+
+        It reads nothing, so other writes of the key cause no conflict unless the function also reads or lists it.
+        The transaction raises the error for a value that is no number.
+        """
+        self._check_open()
+        earlier = self._operations.get(key)
+        # A partition computes only one change of a key, so two additions of integers become one.
+        if earlier and earlier[-1]._adds and type(by) is type(last := earlier[-1]._fields["by"].decode()) is int:
+            earlier[-1] = Operation.incr(key, last + by)
+            return Buffered()
+        return self._update(Operation.incr(key, by))
+
     def _update(self, operation: Operation) -> Buffered:
         """Adds a write whose value only a node can compute."""
         self._check_open()
@@ -109,6 +176,8 @@ class Transaction(abc.ABC):
         self._check_open()
         self._writes[operation._key] = operation._fields.get("value")
         earlier = self._operations.setdefault(operation._key, [])
+        while earlier and earlier[-1]._adds:
+            earlier.pop()
         # A patch stays, because it may fail. So does a write whose TTL this one keeps.
         if earlier and earlier[-1]._overwrites and (not operation._keeps_ttl or earlier[-1]._keeps_ttl):
             earlier.pop()
@@ -117,6 +186,15 @@ class Transaction(abc.ABC):
 
     def _all_operations(self) -> Sequence[Operation]:
         return self._listed or [operation for of_key in self._operations.values() for operation in of_key]
+
+    def _split_off_additions(self) -> tuple[Sequence[Operation], list[Operation]]:
+        """Returns the operations that may go into the log, and the additions whose keys it would have to read."""
+        others: list[Operation] = []
+        additions: list[Operation] = []
+        for of_key in self._operations.values():
+            fits = len(additions) + len(of_key) <= OPERATIONS_PER_CALL_MAX
+            (additions if fits and all(operation._adds for operation in of_key) else others).extend(of_key)
+        return self._listed or others, additions
 
     def _results(self, committed: Sequence[Message]) -> list[Any] | None:
         """Returns what `commit` reports for its operations."""
@@ -131,7 +209,12 @@ class Transaction(abc.ABC):
 
     @property
     def _is_used(self) -> bool:
-        return self._has_operations or bool(self._reads)
+        return self._has_operations or bool(self._reads) or self._has_read
+
+    @property
+    @abc.abstractmethod
+    def _has_read(self) -> bool:
+        """Whether the attempt depends on a key or a range."""
 
     async def _end(self) -> None:
         """Refuses further use, and waits for a read that the function has left running."""
@@ -148,8 +231,25 @@ class Transaction(abc.ABC):
         """Returns at least these keys."""
 
     @abc.abstractmethod
+    async def _read_range(self, wanted: Message, writes: Sequence[Operation]) -> Message:
+        """Lists one page or counts, as after these writes of keys in the range."""
+
+    @abc.abstractmethod
     async def _patched(self, key: str) -> Any:
         """Returns the value of a key that has been read, after its operations."""
+
+
+def _range(prefix: str, after: str, before: str, reverse: bool) -> Message:
+    """Leaves out the unused options, which a node of 0.9 would refuse."""
+    options = {"before": before, "reverse": reverse}
+    return {"prefix": prefix, "after": after, **{name: option for name, option in options.items() if option}}
+
+
+def _covers(wanted: Message, key: str) -> bool:
+    low, high = wanted["after"], wanted.get("before", "")
+    if "reverse" in wanted:
+        low, high = high, low
+    return key.startswith(wanted["prefix"]) and (not low or low < key) and (not high or key < high)
 
 
 def _decode(result: Message) -> Any:

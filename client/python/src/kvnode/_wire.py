@@ -26,6 +26,8 @@ PERMISSION_DENIED = "KV-ACC-003"
 KEY_NOT_FOUND = "KV-KEY-001"
 TRANSACTION_CONFLICT = "KV-TX-001"
 COMMIT_UNKNOWN = "KV-TX-005"
+# The value is no number, or the sum is not finite.
+ADDITION_FAILED = ("KV-VAL-003", "KV-VAL-005")
 # The errors after which another attempt may succeed soon.
 TRANSIENT = (NO_QUORUM, "KV-OP-003", "KV-NODE-001", "KV-NODE-002", "KV-REQ-005", "KV-CON-004")
 

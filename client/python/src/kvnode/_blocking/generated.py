@@ -711,6 +711,40 @@ class Transaction(Wrapper):
         """Like `get` for each key, in their order. Up to 1000 keys take one call."""
         return run(self._inner.get_many(keys, default))
 
+    def ls(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> list[str]:
+        """Returns the keys with a prefix, in order. The arguments are those of `KeySpace.ls`.
+
+        The function runs again if another client adds, changes or deletes a key of that range before the commit. If the
+        listing has ended at `limit`, later keys do not matter.
+        """
+        return run(self._inner.ls(prefix, where, params, after=after, before=before, reverse=reverse, limit=limit))
+
+    def count(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+    ) -> int:
+        """Returns the number of keys that `ls` would. The function runs again if that changes before the commit.
+
+        For plain keys, or with `where`, it does after any write in that range.
+        """
+        return run(self._inner.count(prefix, where, params, after=after, before=before, reverse=reverse))
+
     def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> None:
         """Writes a key at the commit. It expires `ttl` after that, or with `keep_ttl` when it would have anyway."""
         self._inner.put(key, value, ttl=ttl, keep_ttl=keep_ttl)
@@ -722,6 +756,14 @@ class Transaction(Wrapper):
     def patch(self, key: str, patch: Patch) -> None:
         """Like `KeySpace.patch`, at the commit. The transaction raises its error."""
         self._inner.patch(key, patch)
+
+    def incr(self, key: str, by: float = 1) -> None:
+        """Adds to a number at the commit. A missing key counts as zero, and a TTL keeps running.
+
+        It reads nothing, so other writes of the key cause no conflict unless the function also reads or lists it.
+        The transaction raises the error for a value that is no number.
+        """
+        self._inner.incr(key, by)
 
 
 class CollectionTransaction(Transaction):
@@ -744,18 +786,6 @@ class CollectionTransaction(Transaction):
         The transaction raises `NotFoundError` if the lease has ended before the commit.
         """
         self._inner.put(key, value, ttl=ttl, lease=lease, keep_ttl=keep_ttl)
-
-    def ls(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> list[str]:
-        """Returns the keys with a prefix, in order. It starts behind the key `after`.
-
-        The function runs again if another client adds, changes or deletes one of them before the commit. If the listing
-        has ended at `limit`, later keys do not matter.
-        """
-        return run(self._inner.ls(prefix, after=after, limit=limit))
-
-    def count(self, prefix: str = "") -> int:
-        """Returns the number of keys with a prefix. The function runs again if that changes before the commit."""
-        return run(self._inner.count(prefix))
 
 
 class Lease(Wrapper):

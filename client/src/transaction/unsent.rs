@@ -1,0 +1,73 @@
+//! The writes of a run that no node has seen yet. They wait for the commit, or for a call that depends on them.
+
+use crate::batch::Operation;
+use crate::{Data, Value};
+use proto::client_api::value_from_wire;
+use proto::operations::OperationKind;
+use std::collections::{BTreeMap, VecDeque};
+
+/// For each key, an unconditional put, additions, or both in that order.
+#[derive(Debug, Default)]
+pub(super) struct Unsent(BTreeMap<String, VecDeque<Operation>>);
+
+impl Unsent {
+    /// Replaces the earlier writes of its key.
+    pub(super) fn put(&mut self, put: &Operation) {
+        self.0.insert(put.key().to_owned(), [put.clone()].into());
+    }
+
+    /// Appends an addition. Two of integers become one, because a partition computes only one change of a key.
+    pub(super) fn add(&mut self, addition: &Operation) {
+        let writes = self.0.entry(addition.key().to_owned()).or_default();
+        if let Some(last) = writes.back_mut()
+            && let (Some(Data::Int(a)), Some(Data::Int(b))) = (amount(last), amount(addition))
+        {
+            last.kind = Operation::add_on_number(addition.key(), &Value::encode(&Data::Int(a + b))).kind;
+        } else {
+            writes.push_back(addition.clone());
+        }
+    }
+
+    pub(super) fn contains(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    pub(super) fn has_addition(&self, key: &str) -> bool {
+        self.0.get(key).and_then(VecDeque::back).is_some_and(|last| !last.is_unconditional_put())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Operation> {
+        self.0.values().flatten()
+    }
+
+    pub(super) fn of_key(&self, key: &str) -> impl Iterator<Item = &Operation> + use<'_> {
+        self.0.get(key).into_iter().flatten()
+    }
+
+    /// Copies the writes of some keys.
+    pub(super) fn select(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<Operation> {
+        self.iter().filter(|write| is_wanted(write.key())).cloned().collect()
+    }
+
+    /// Forgets the first write of a key, which the log now has.
+    pub(super) fn remove_first(&mut self, key: &str) {
+        let Some(writes) = self.0.get_mut(key) else { return };
+        writes.pop_front();
+        if writes.is_empty() {
+            self.0.remove(key);
+        }
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Operation> {
+        core::mem::take(&mut self.0).into_values().flatten().collect()
+    }
+}
+
+fn amount(operation: &Operation) -> Option<Data> {
+    let OperationKind::AddOnNumber(addition) = &operation.kind else { return None };
+    Some(value_from_wire(addition.by.clone()).ok()?.decode())
+}
