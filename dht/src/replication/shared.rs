@@ -233,10 +233,10 @@ impl Replicas {
             self.prefetch_parts(group);
             for run in group.chunk_by(|a, b| a.partition == b.partition) {
                 let partition = run[0].partition;
-                let is_taken = self
-                    .all
-                    .get_mut(partition)
-                    .is_some_and(|replica| run.iter().all(|part| replica.decide_part(part, written_ms)));
+                let is_taken = match self.all.get_mut(partition) {
+                    Some(replica) => run.iter().all(|part| replica.decide_part(part, written_ms)),
+                    None => self.decide_in_damaged(partition, run),
+                };
                 if is_taken {
                     self.process_outputs(ctx, partition);
                 } else if self.sharing.log(id).lacking.insert(partition) {

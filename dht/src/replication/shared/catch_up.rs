@@ -9,6 +9,7 @@
 //! 1. A member accepts no undecided part that it cannot apply.
 //! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never
 //!    drops an entry for which it has voted without having that entry's effects.
+//! 3. A damaged replica is repaired only by a snapshot with all parts that this node has applied.
 
 use super::state::{LogState, send};
 use crate::context::Context;
@@ -16,7 +17,7 @@ use crate::partition::Partition;
 use crate::replication::{Replicas, prepare_outbox};
 use messages::shared_log::SharedLogMessage;
 use paxos::shared::{SharedTable, TableRow, log_id};
-use paxos::{Ballot, Entry, Index, LogSnapshot, Part, PaxosBody, PaxosMessage, SharedOp};
+use paxos::{Ballot, ElectionDelay, Entry, Index, LogSnapshot, Part, PaxosBody, PaxosMessage, SharedOp};
 use ring::{NodeRef, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,6 +61,13 @@ impl Replicas {
         else {
             return false;
         };
+        if let PaxosBody::Prepare { chosen, .. } = message.body
+            && !self.damaged.is_empty()
+            && chosen < shared.log.last() - shared.log.retained_entries()
+        {
+            // The promise would make the candidate give up and wait for data, which this node may have lost.
+            return false;
+        }
         let lacking = &self.sharing.log(id).lacking;
         if let PaxosBody::Accept { after, entries, chosen, .. } = &mut message.body
             && !(lacking.is_empty() && self.damaged.is_empty())
@@ -77,6 +85,16 @@ impl Replicas {
             }
         }
         true
+    }
+
+    /// Adds decided parts to the log of a damaged replica (invariant 3). Returns false if there is none that they continue.
+    #[cold]
+    pub(super) fn decide_in_damaged(&mut self, partition: PartitionId, parts: &[Part<Command>]) -> bool {
+        let Some(log) = self.damaged.get_mut(&partition) else { return false };
+        let is_taken = parts.iter().all(|part| log.decide_part(part));
+        // It has no records to apply them to.
+        while log.next_decided().is_some() {}
+        is_taken
     }
 
     /// Whether this node has the partition's entries up to `index`, or has been removed from it since.
@@ -161,6 +179,7 @@ impl Replicas {
     pub(super) fn on_shared_snapshot(
         &mut self,
         ctx: &mut Context,
+        from: NodeRef,
         id: PartitionId,
         snapshot: LogSnapshot,
         table: SharedTable,
@@ -186,7 +205,7 @@ impl Replicas {
             self.sharing.tend_at(ctx.now);
         }
         if !is_complete {
-            return;
+            return self.replace_stuck_leader(ctx, from, id, &snapshot);
         }
         // A replay needs the entries that the partitions have applied since their checkpoints.
         if let Some(journal) = &mut ctx.journal {
@@ -200,6 +219,27 @@ impl Replicas {
         }
         self.process_outputs(ctx, id);
         self.update_mirrors(ctx, id, false);
+    }
+
+    /// Campaigns if the leader has yet to serve, and offers a snapshot for which this member has long lacked the data. The
+    /// leader's replica may be damaged. Only an election among the others then recovers the entries that it has truncated.
+    fn replace_stuck_leader(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        id: PartitionId,
+        offered: &LogSnapshot,
+    ) {
+        let is_stuck =
+            |shared: &Partition| shared.log.leader() == Some(from) && offered.led_by != shared.log.promised();
+        let state = self.sharing.log(id);
+        let is_due =
+            ctx.now.since(state.awaited_since.max(state.campaigned_at)) >= ctx.config.snapshot_timeout;
+        if is_due && self.all.get(id).is_some_and(is_stuck) && self.may_campaign(ctx, id) {
+            self.sharing.log(id).campaigned_at = ctx.now;
+            self.campaign(ctx, id);
+            self.schedule_election(ctx, id, ElectionDelay::Random);
+        }
     }
 
     /// Returns the function that gives a replica's `votes_end`, counting this node's votes in the shared logs.

@@ -359,7 +359,9 @@ impl Replicas {
             SharedLogMessage::SnapshotRequest => {
                 send(ctx, from, id, SharedLogMessage::Snapshot(shared.log.snapshot(), shared.table.clone()));
             }
-            SharedLogMessage::Snapshot(snapshot, table) => self.on_shared_snapshot(ctx, id, snapshot, table),
+            SharedLogMessage::Snapshot(snapshot, table) => {
+                self.on_shared_snapshot(ctx, from, id, snapshot, table)
+            }
         }
     }
 

@@ -47,6 +47,8 @@ pub(super) struct LogState {
     /// The partitions whose local replicas are behind the last snapshot that was offered.
     pub(super) awaited: BTreeSet<PartitionId>,
     pub(super) awaited_since: Time,
+    /// When this member last campaigned because they stayed behind.
+    pub(super) campaigned_at: Time,
     pub(super) next_catch_up: Time,
     pub(super) next_snapshot_request: Time,
     /// Since when another replica of a joined partition is known to be ahead, while this log has decided nothing.

@@ -4,11 +4,13 @@ use super::support::{
     ALL, assert_has_all, assert_no_stale_answer, config, hosts, ring, segments, write_and_stop, write_keys,
 };
 use dht::Config;
-use messages::Reply;
+use messages::{Message, Reply};
+use paxos::Replica;
 use ring::PartitionId;
 use sim::hosts::{Hosts, get, replay};
 use sim::volume::Exit;
 use std::path::PathBuf;
+use store::Command;
 
 /// The file and the number of the first bit of each occurrence of a text in a volume's WAL, oldest first.
 fn find_bits(h: &mut Hosts, volume: u16, text: &str) -> Vec<(PathBuf, u64)> {
@@ -101,6 +103,79 @@ fn a_replica_with_a_damaged_snapshot_is_repaired_from_a_member_that_knows_fewer_
     h.cut_all_power();
     h.restart(&[a, b]);
     assert!(h.has_applied(a, "acknowledged"));
+}
+
+fn shared_log(h: &Hosts, host: u16) -> &Replica<Command> {
+    &h.node(host).shared_logs().next().expect("the partitions share a log").log
+}
+
+fn is_log_message(message: &Message) -> bool {
+    matches!(message, Message::Log { .. })
+}
+
+#[test]
+fn a_damaged_replica_is_not_repaired_by_a_snapshot_without_a_part_that_its_node_has_applied() {
+    let is_chunk = |message: &Message| matches!(message, Message::SnapshotChunk { .. });
+    let mut h = ring(hosts(), 3);
+    let [a, b, c] = h.roles();
+    write_keys(&mut h, a, "key", 60);
+    h.advance_ms(1000);
+    h.hold(&[a, c], &[b], is_log_message);
+    write_and_stop(&mut h, a, "acknowledged");
+    h.cut_power(c);
+    damage_snapshot(&mut h, c, PartitionId(0));
+    let decided = shared_log(&h, a).chosen();
+
+    h.hold(&[a], &[c], is_chunk);
+    let older = h.hold(&[b], &[c], is_chunk);
+    h.restart(&[c]);
+    assert!(shared_log(&h, c).chosen() < decided, "the replay does not apply the part");
+    h.until("the damaged node applies the part", |h| shared_log(h, c).chosen() >= decided);
+    h.cut_power(a);
+    h.cluster.release(older);
+    h.advance_ms(8000);
+    assert!(!h.has_applied(b, "acknowledged") && h.replica(c).is_none());
+
+    h.heal();
+    assert!(h.has(c, "acknowledged"));
+}
+
+#[test]
+fn a_damaged_leader_is_replaced_if_it_has_truncated_entries_that_only_a_vote_still_has() {
+    let mut h = ring(Hosts::with(1, Config { partitions: 4, log_bytes_max: 4 << 10, ..config() }), 3);
+    let [a, b, c] = h.roles();
+    write_keys(&mut h, a, "key", 100);
+    h.advance_ms(1000);
+    h.cut_power(c);
+    // `b` votes for many entries, and learns of no decision.
+    let votes = h.hold(&[b], &[a], is_log_message);
+    let keys: Vec<String> = (0..60).map(|number| format!("later {number}")).collect();
+    let mut writes = Vec::new();
+    for key in &keys {
+        writes.push(h.put(a, key));
+        h.advance_ms(2);
+    }
+    h.advance_ms(50);
+    let cut = h.cut(&[a], &[b]);
+    h.cluster.release(votes);
+    assert!(writes.into_iter().all(|id| matches!(h.reply(id), Some(Reply::Changed { .. }))));
+    h.cut_power(b);
+    h.advance_ms(1000);
+    h.cut_power(a);
+    h.reconnect(cut);
+    damage_snapshot(&mut h, a, PartitionId(0));
+
+    h.mute(&[b, c], &ALL, "Prepare");
+    h.mute(&[b, c], &ALL, "CatchUpRequest");
+    h.restart(&ALL);
+    h.until("the damaged node is elected", |h| shared_log(h, a).is_leader());
+    h.heal();
+    h.advance_ms(1000);
+    let leader = shared_log(&h, a);
+    assert!(leader.is_leader() && !leader.is_serving() && h.replica(a).is_none());
+
+    h.until("the replica is repaired", |h| h.is_fully_replicated(3));
+    assert_has_all(&mut h, c, &keys);
 }
 
 #[test]
