@@ -14,7 +14,8 @@ use serde_json::json;
 #[command(
     long_about = "Force recovery of partitions that have lost their quorum.\n\nThe keys of a partition without a quorum \
     are unavailable until the lost nodes return. If they never will, this command restarts the partition from the data on the \
-    reachable nodes. Acknowledged writes that only the lost nodes had are lost, even if those nodes return later. \
+    reachable nodes. Acknowledged writes that only the lost nodes had are lost, even if those nodes return later, \
+    and the last transactions may be applied only in part. \
     Durable members that are down must first be removed with 'kvnode remove' at the same node; this command makes those \
     removals final, and the members stop if they return. \
     Without --yes, this is a dry run.",

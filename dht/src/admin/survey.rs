@@ -73,14 +73,17 @@ impl Survey {
         self.replicas(id).iter().map(|(_, summary)| &summary.members).max_by_key(|m| m.index)
     }
 
-    /// Whether a quorum of the partition's newest membership has reported replicas that know this membership.
+    /// Whether a quorum of the partition's newest membership has reported replicas that know this membership, or are about to.
     pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
         self.newest_members(id).is_some_and(|members| {
-            let has_reported = |n: &&NodeRef| {
-                self.replicas(id)
-                    .iter()
-                    .any(|(holder, s)| holder.id == n.id && s.members.index == members.index)
+            // A join or a release is a new membership of the same nodes, and can fall between two replies at any time. A
+            // replica that is out of step may have passed the index of the release, and then never learns of it.
+            let knows = |s: &ReplicaSummary| {
+                s.members.index == members.index
+                    || s.members.nodes == members.nodes && s.recency.0 != Ballot::SHARED
             };
+            let has_reported =
+                |n: &&NodeRef| self.replicas(id).iter().any(|(holder, s)| holder.id == n.id && knows(s));
             members.nodes.iter().filter(has_reported).count() >= members.quorum()
         })
     }

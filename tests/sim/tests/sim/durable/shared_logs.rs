@@ -8,6 +8,7 @@ use dht::Config;
 use dht::partition::Partition;
 use messages::api::RemoveOutcome;
 use messages::{Message, Reply, Request, RequestId};
+use paxos::PaxosBody;
 use sim::Machine;
 use sim::hosts::{Hosts, durable_config, get, put};
 use sim::release::Release;
@@ -434,6 +435,25 @@ fn a_salvage_keeps_the_parts_that_the_survivor_does_not_know_to_be_decided() {
     await_sharing(&mut h, &[c]);
     h.restart(&[c]);
     assert_has_all(&mut h, c, &keys);
+}
+
+#[test]
+fn a_salvage_spares_a_partition_whose_release_only_the_leader_knows() {
+    let (mut h, _) = ring(Hosts::with(1, config()));
+    let [a, b, c] = h.roles();
+    h.hold(&[a], &[b, c], |message| {
+        let Message::Log { partition, message } = message else { return false };
+        let has_entries = matches!(&message.body, PaxosBody::Accept { entries, .. } if !entries.is_empty());
+        !(partition.is_shared_log() && has_entries)
+    });
+    let before = memberships(&h, a);
+    h.submit(a, large_put("large"));
+    h.until("the leader knows of the release", |h| memberships(h, a) != before);
+    let Reply::Recovered(report) = h.call(a, Request::ForceRecovery { is_dry_run: true }) else {
+        panic!("the salvage has no report")
+    };
+    assert!(memberships(&h, b) == before && memberships(&h, c) == before);
+    assert_eq!(report.partitions, 0);
 }
 
 /// Production limits, and keys with open sessions at every gateway.
