@@ -274,6 +274,11 @@ impl<M: Machine> Cluster<M> {
         &mut self.coverage
     }
 
+    /// The checker of shared logs.
+    pub fn shared_log_checker(&mut self) -> &mut SharedLogChecker {
+        &mut self.shared_logs
+    }
+
     /// The checker of stale reads.
     pub fn stale_checker(&self) -> &StaleChecker {
         &self.stale_checker

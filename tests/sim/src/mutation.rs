@@ -127,6 +127,9 @@ pub enum Rule {
     PartsWhole,
     PartsStored,
     BasesKept,
+    ReleaseEndsReads,
+    ReportsHeeded,
+    OwnLogResumed,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -239,7 +242,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 121] = [
+pub const RULES: [Mutation; 124] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -751,6 +754,24 @@ pub const RULES: [Mutation; 121] = [
             Profile::Steady,
         )
     },
+    mutation(
+        Rule::ReleaseEndsReads,
+        "release-ends-reads",
+        "a leader reads a partition after it has proposed the release",
+        Profile::Messages,
+    ),
+    mutation(
+        Rule::ReportsHeeded,
+        "reports-heeded",
+        "a leader ignores the joins that other members report, and so cancels each",
+        Profile::Steady,
+    ),
+    mutation(
+        Rule::OwnLogResumed,
+        "own-log-resumed",
+        "a released partition takes part in no election",
+        Profile::Steady,
+    ),
     sync_mutation(
         Rule::JoinsReported,
         "joins-reported",

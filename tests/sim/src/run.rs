@@ -290,6 +290,7 @@ impl<M: Machine> Run<M> {
         self.tenant.check().or_else(|text| violated("key spaces", text))?;
         self.check_collections()?;
         self.locks.check().or_else(|text| violated("locks", text))?;
+        self.check_sharing_rests()?;
         self.until(heal_time, "the ring did not converge", |r| r.why_not_converged().is_none())?;
         self.check_zones()?;
         self.check_durable_leaks()?;
@@ -327,7 +328,8 @@ impl<M: Machine> Run<M> {
     /// Waits a while for the partitions to share one log, if they can. A short load would end before any joint entry.
     fn await_joint_entries(&mut self) -> Result<(), Violation> {
         let (settings, config) = (&self.settings, &self.settings.config);
-        let has_commits = matches!(settings.scenario, Scenario::Transactions | Scenario::Commits);
+        let has_commits =
+            matches!(settings.scenario, Scenario::Transactions | Scenario::Commits | Scenario::Deltas);
         if !has_commits || !config.shares_logs || config.replication_factor < settings.nodes {
             return Ok(());
         }

@@ -8,7 +8,7 @@
 //! 4. "adoption": a leader proposes to adopt a partition only when all members have decided its `Join`.
 //! 5. "feature level": nothing is shared in a ring below the level for it.
 //!
-//! `sync_rules` checks what is on the disks.
+//! `sync_rules` checks what is on the disks, and `run::healed` that no partition keeps joining and leaving.
 //!
 //! Source: `docs/design/shared-logs.md`.
 
@@ -40,6 +40,8 @@ pub struct SharedLogChecker {
     in_step: BTreeMap<NodeId, BTreeSet<PartitionId>>,
     /// The `Join` entries that each node has decided.
     joins: BTreeSet<(NodeId, PartitionId, Index)>,
+    /// How often each partition was released since the last call of `take_releases`.
+    releases: BTreeMap<PartitionId, usize>,
     rings_at_level: BTreeSet<RingId>,
     votes: u64,
 }
@@ -54,6 +56,11 @@ impl SharedLogChecker {
     pub fn forget_history(&mut self) {
         self.tables.clear();
         self.handed_out.clear();
+    }
+
+    /// How often each partition was released since the last call.
+    pub fn take_releases(&mut self) -> BTreeMap<PartitionId, usize> {
+        core::mem::take(&mut self.releases)
     }
 
     /// Checks a node after an input.
@@ -155,6 +162,7 @@ impl SharedLogChecker {
         for (id, row) in shared.table.rows() {
             if self.handed_out.insert((ring, id, row.index)) {
                 coverage.count(if row.is_joined { "index from a shared log" } else { "partition released" });
+                *self.releases.entry(id).or_default() += usize::from(!row.is_joined);
             }
         }
         tables.insert(chosen, shared.table.clone());

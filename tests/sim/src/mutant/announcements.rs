@@ -1,4 +1,5 @@
-//! Mutations of a durable leader's announcements: they leave before the sync, or reads do not wait for them.
+//! Mutations of a durable leader's announcements: they leave before the sync, or reads do not wait for them. Also
+//! that of reads which do not wait for a release.
 
 use super::{MutantNode, Rule};
 use messages::message::{AttemptResult, PartitionOp};
@@ -40,9 +41,13 @@ impl EarlyReads {
 }
 
 impl MutantNode {
-    /// The state of an unlocked key, if this node has announced an undecided write of it.
+    /// The state of an unlocked key, if this node has announced an undecided write of it, or is releasing its partition.
     fn read_early(&self, key: &Key) -> Option<KeyState> {
-        if self.rule != Rule::AnnouncedAwaited {
+        if self.rule == Rule::ReleaseEndsReads {
+            let mut sealed =
+                self.node.partitions().filter(|p| p.log.shared_log().is_some() && p.log.is_sealed());
+            return sealed.find_map(|p| p.records.lookup(key).record).map(|r| (r.version, r.to_value()));
+        } else if self.rule != Rule::AnnouncedAwaited {
             return None;
         }
         let writes_key = |(_, entry): (Index, &paxos::Entry<store::Command>)| {

@@ -19,6 +19,20 @@ impl MutantNode {
             self.injected_inbound.extend(others.map(|node| (*node, message.clone())));
         }
         match message {
+            Message::SharedLog { body, .. } if self.rule == Rule::ReportsHeeded => {
+                if let SharedLogMessage::Report(report) = &mut **body {
+                    report.joins.clear();
+                }
+            }
+            Message::Log { partition, message } if self.rule == Rule::OwnLogResumed => {
+                let released = TableRow { index: message.membership, is_joined: false };
+                if matches!(message.body, PaxosBody::Prepare { .. })
+                    && released.index > 0
+                    && self.node.shared_logs().any(|shared| shared.table.row(*partition) == released)
+                {
+                    message.body = PaxosBody::CatchUpHint { chosen: 0, truncated: 0 };
+                }
+            }
             Message::SharedLog { body, .. } => {
                 let SharedLogMessage::Snapshot(_, table) = &mut **body else { return };
                 if self.rule == Rule::ReleasesRemembered {

@@ -7,7 +7,14 @@ use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::Profile;
 use crate::workload::Workload;
+use core::time::Duration;
 use store::Key;
+
+/// An idle ring is watched for this long, in which a partition may be released twice: for an earlier fault, and to move.
+const REST_TIME: Duration = Duration::from_secs(8);
+const RELEASES_AT_REST_MAX: usize = 2;
+/// With a longer `sharing_delay`, a partition could hardly join and leave more often in that time.
+const WATCHED_SHARING_DELAY_MAX: Duration = Duration::from_millis(100);
 
 impl<M: Machine> Run<M> {
     /// After healing, reads every key on its own and all accounts in one transaction.
@@ -65,6 +72,24 @@ impl<M: Machine> Run<M> {
             }
         }
         violated("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
+    }
+
+    /// After healing, checks that no partition keeps joining and leaving a shared log, unless the run asks for releases.
+    pub(super) fn check_sharing_rests(&mut self) -> Result<(), Violation> {
+        let config = &self.settings.config;
+        let joins_quickly = config.shares_logs && config.sharing_delay <= WATCHED_SHARING_DELAY_MAX;
+        if !M::IS_REPLICATED || !joins_quickly || self.settings.release_interval.is_some() {
+            return Ok(());
+        }
+        self.cluster.shared_log_checker().take_releases();
+        self.run_for(self.settings.scaled(REST_TIME))?;
+        let releases = self.cluster.shared_log_checker().take_releases();
+        match releases.into_iter().find(|(_, count)| *count > RELEASES_AT_REST_MAX) {
+            Some((id, count)) => {
+                violated("sharing at rest", format!("{id} was released {count} times in an idle ring"))
+            }
+            None => Ok(()),
+        }
     }
 
     /// After healing, waits until every partition is spread over the zones.

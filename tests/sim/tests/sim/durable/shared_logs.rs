@@ -359,6 +359,37 @@ fn a_deposed_leader_serves_no_read_of_a_partition_that_it_has_released() {
     assert!(matches!(h.reply(read), Some(Reply::Value { .. })));
 }
 
+fn write_behind_the_back_of_the_leader<M: Machine>(h: Hosts<M>) {
+    // Memory-only followers know that an entry is decided when it arrives.
+    let mut h = h.formed(3);
+    let [a, b, c] = h.roles();
+    ALL.iter().for_each(|host| h.write(*host, "key"));
+    h.hold(&[b, c], &[a], |message| matches!(message, Message::Log { .. }));
+    h.submit(a, large_put("large"));
+    h.until("the partition's own log has a leader", |h| h.leads(b) || h.leads(c));
+    let leader = if h.leads(b) { b } else { c };
+    let Reply::Changed { version: written, .. } = h.call(leader, put("key")) else {
+        panic!("the write fails")
+    };
+    assert!(h.log(a).is_sealed());
+
+    let read = h.submit(a, get("key"));
+    h.advance_ms(300);
+    h.heal();
+    let reply = h.reply(read);
+    assert!(
+        matches!(reply, Some(Reply::Value { version, .. }) if version == written),
+        "a stale read: {reply:?}"
+    );
+}
+
+#[test]
+fn a_read_at_the_shared_logs_leader_has_what_the_own_log_has_decided_after_the_release() {
+    let config = || Config { partitions: 1, ..config() };
+    write_behind_the_back_of_the_leader(Hosts::with(1, config()));
+    assert_detects_with(config(), "release-ends-reads", "a stale read", write_behind_the_back_of_the_leader);
+}
+
 #[test]
 fn one_node_that_refuses_shared_logs_has_all_partitions_released() {
     for role in [0, 2] {

@@ -13,7 +13,8 @@ const HISTORY: &[&str] = &["I5"];
 const PROGRESS: &[&str] = &["I6"];
 /// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `durable/shared_logs.rs`,
 /// `commits.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 20] = [
+const RARE: [&str; 21] = [
+    "release-ends-reads",
     "joins-reported",
     "release-logged",
     "releases-remembered",
@@ -58,7 +59,8 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "reads-shared" => &["real conflicts"],
         "ages-agreed" => &["large transactions"],
         "decisions-acked" => &["residue"],
-        "removed-member-retains" => PROGRESS,
+        "removed-member-retains" | "own-log-resumed" => PROGRESS,
+        "reports-heeded" => &["sharing at rest"],
         "recovery-epoch-grows" => &["monotonicity"],
         "events-complete" | "events-once" | "events-ordered" | "ranges-atomic" | "lease-ttl-kept" => {
             &["collections"]
@@ -169,6 +171,12 @@ fn each_broken_rule_of_watches_makes_the_events_differ_from_the_applied_writes()
 fn each_broken_rule_of_joint_entries_is_detected() {
     let rules = RULES.iter().filter(|rule| rule.name.starts_with("joint-"));
     assert_detected(&rules.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_partition_that_stays_without_a_log_or_keeps_changing_it_is_detected() {
+    assert_detected(&[("own-log-resumed", 3), ("reports-heeded", 19)]);
 }
 
 #[test]
