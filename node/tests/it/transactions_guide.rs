@@ -6,7 +6,7 @@ mod examples;
 
 use crate::common::launch;
 use client::{Client, Error, Span, Value};
-use examples::{book, claim, deposit, number, publish, register, total, transfer};
+use examples::{book, claim, deposit, number, publish, total, transfer};
 use futures_util::future::try_join_all;
 use std::time::Duration;
 
@@ -34,7 +34,6 @@ async fn the_examples_keep_their_invariants_under_concurrent_calls() {
     assert_eq!(successes(transfers.await.unwrap()), 3);
     assert_eq!(number(Some(&kv.get("account/b").await.unwrap().unwrap().value)), 90);
     assert_eq!(total(kv).await, Ok(100));
-    assert_eq!(successes(try_join_all(callers.map(|user| register(kv, user, "ann"))).await.unwrap()), 1);
     assert_eq!(successes(try_join_all(callers.map(|guest| book(kv, guest, 2))).await.unwrap()), 2);
 
     let control = kv.collection("control");

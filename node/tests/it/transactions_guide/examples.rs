@@ -14,27 +14,15 @@ fn value(entry: &Option<Entry>) -> Option<&Value> {
 
 pub(super) async fn transfer(kv: &Client, from: &str, to: &str, amount: i64) -> Result<bool, Error> {
     kv.transaction(|tx| async move {
-        let read = tx.get_many([from, to]).await?;
-        let (have, had) = (number(value(&read[0])), number(value(&read[1])));
-        if have < amount || from == to {
+        let have = number(value(&tx.get(from).await?));
+        if have < amount {
             return Ok(false);
         }
         tx.put(from, &Value::int(have - amount)).await?;
-        tx.put(to, &Value::int(had + amount)).await?;
+        tx.incr(to, &Value::int(amount)).await?;
         Ok(true)
     })
     .await
-}
-
-pub(super) async fn register(kv: &Client, user: &str, name: &str) -> Result<bool, Error> {
-    let operations = [
-        Operation::put(&format!("name/{name}"), &Value::string(user), Condition::Absent),
-        Operation::put(&format!("user/{user}"), &Value::string(name), Condition::Absent),
-    ];
-    match kv.commit(&operations).await {
-        Err(Error::Conflict { detail, .. }) if detail.code == "KV-CON-001" => Ok(false),
-        result => result.map(|_| true),
-    }
 }
 
 pub(super) async fn total(kv: &Client) -> Result<i64, Error> {
@@ -64,11 +52,10 @@ pub(super) async fn deposit(kv: &Client, request: &str, account: &str, amount: i
 pub(super) async fn book(kv: &Client, guest: &str, seats: u64) -> Result<bool, Error> {
     let booking = &format!("booking/{guest}");
     kv.transaction(|tx| async move {
-        let concert = tx.collection("concert");
-        if concert.count("booking/").await? >= seats || concert.get(booking).await?.is_some() {
+        if tx.count("booking/").await? >= seats || tx.get(booking).await?.is_some() {
             return Ok(false);
         }
-        concert.put(booking, &Value::string("confirmed")).await?;
+        tx.put(booking, &Value::string("confirmed")).await?;
         Ok(true)
     })
     .await
