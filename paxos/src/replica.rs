@@ -393,9 +393,11 @@ impl<C: Payload> Replica<C> {
     ) {
         let PaxosMessage { membership, body } = message;
         let is_same_membership = membership == self.members.index;
-        if !matches!(body, PaxosBody::Synced { .. }) {
+        if !matches!(body, PaxosBody::Synced { .. })
+            && let Some(written) = &mut self.written
+        {
             // The reply may report the decided index.
-            self.set_chosen_lazy(false);
+            written.may_defer_decisions = false;
         }
         match body {
             PaxosBody::Synced { ballot, up_to } => {

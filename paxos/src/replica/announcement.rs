@@ -78,9 +78,12 @@ impl<C: Payload> Replica<C> {
         if up_to <= self.chosen {
             return;
         }
-        let (membership, may_wait) = (self.members.index, w.is_chosen_lazy || w.chosen == self.chosen);
+        let membership = self.members.index;
+        let may_defer_earlier = w.may_defer_decisions || w.chosen == self.chosen;
         self.advance(up_to, out);
         // No vote has reported this decision, so it is not worth a sync of its own.
-        self.set_chosen_lazy(may_wait && self.members.index == membership);
+        if let Some(written) = &mut self.written {
+            written.may_defer_decisions = may_defer_earlier && self.members.index == membership;
+        }
     }
 }

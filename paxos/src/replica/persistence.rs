@@ -53,6 +53,7 @@ pub(super) struct Vote {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Written {
     promised: Ballot,
+    /// The highest index that is written as decided.
     pub(super) chosen: Index,
     /// The highest index that is synced as decided.
     pub(super) synced_chosen: Index,
@@ -60,19 +61,20 @@ pub(super) struct Written {
     pub(super) own_vote: Vote,
     /// The latest vote that a leader has announced as synced.
     pub(super) leader_vote: Vote,
-    /// Whether all unwritten decisions follow from announcements, and no message has reported them.
-    pub(super) is_chosen_lazy: bool,
+    /// Whether the decisions after `chosen` may wait for the next update. They may if this follower has
+    /// learned them all from the leader's announcements, and has not reported them in a reply.
+    pub(super) may_defer_decisions: bool,
 }
 
 impl<C: Payload> Replica<C> {
     /// Whether something has changed that a promise or a vote depends on, and is not written yet.
     pub fn has_unwritten_vote(&self) -> bool {
-        self.written.as_ref().is_some_and(|w| {
-            // `chosen` can wait while no vote reports it, and a leader sends none.
-            self.log.changed_from().is_some()
-                || w.promised != self.promised
-                || w.chosen != self.chosen && !self.is_leader() && !w.is_chosen_lazy
-        })
+        let Some(written) = &self.written else { return false };
+        // A follower's vote reports its decided index, so that must be on disk first. A leader sends no vote.
+        let must_write_decisions = !self.is_leader() && !written.may_defer_decisions;
+        self.log.changed_from().is_some()
+            || written.promised != self.promised
+            || (must_write_decisions && written.chosen != self.chosen)
     }
 
     /// Whether [`Replica::take_update`] would return an update.
@@ -94,33 +96,33 @@ impl<C: Payload> Replica<C> {
         (self.snapshot(), update, point)
     }
 
+    /// The update with the entries after an index, which count as written from now on.
     fn take_after(&mut self, after: Index) -> (LogUpdate<C>, SyncPoint) {
-        let (promised, chosen) = (self.promised, self.chosen);
-        // The proposals in a joined log are no votes.
-        let last = if self.mirror.is_some() { chosen } else { self.log.last() };
+        // A joined log writes only decided entries, because the shared log has the votes.
+        let last = if self.mirror.is_some() { self.chosen } else { self.log.last() };
         let after = after.min(last);
         let entries = (after..last).zip(self.log.iter_from(after + 1));
-        let entries = entries.map(|(_, a)| (a.ballot, Arc::clone(&a.entry))).collect();
+        let update = LogUpdate {
+            promised: self.promised,
+            chosen: self.chosen,
+            chosen_by_all: self.chosen_by_all,
+            accepted_up_to: self.accepted_up_to,
+            after,
+            entries: entries.map(|(_, accepted)| (accepted.ballot, Arc::clone(&accepted.entry))).collect(),
+        };
         self.mark_written();
-        let (chosen_by_all, accepted_up_to) = (self.chosen_by_all, self.accepted_up_to);
-        let vote = Vote { membership: self.members.index, ballot: promised, up_to: accepted_up_to };
-        (
-            LogUpdate { promised, chosen, chosen_by_all, accepted_up_to, after, entries },
-            SyncPoint { vote, chosen },
-        )
+        let vote = Vote { membership: self.members.index, ballot: self.promised, up_to: self.accepted_up_to };
+        (update, SyncPoint { vote, chosen: self.chosen })
     }
 
+    /// Records that the disk has been handed the present state, and makes the replica durable if it was not.
     pub(super) fn mark_written(&mut self) -> &mut Written {
         self.log.mark_written();
         let written = self.written.get_or_insert_default();
-        (written.promised, written.chosen, written.is_chosen_lazy) = (self.promised, self.chosen, false);
+        written.promised = self.promised;
+        written.chosen = self.chosen;
+        written.may_defer_decisions = false;
         written
-    }
-
-    pub(super) fn set_chosen_lazy(&mut self, is_lazy: bool) {
-        if let Some(written) = &mut self.written {
-            written.is_chosen_lazy = is_lazy;
-        }
     }
 
     /// The end of the entries in this log that a vote covers, or 0 if it is of another ballot or membership.
@@ -135,8 +137,8 @@ impl<C: Payload> Replica<C> {
         written.synced_chosen = written.synced_chosen.max(point.chosen);
         written.own_vote = written.own_vote.max(point.vote);
         let up_to = self.counted_up_to(point.vote);
-        if let Role::Leader(l) = &mut self.role {
-            l.synced_up_to = l.synced_up_to.max(up_to);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.synced_up_to = leader.synced_up_to.max(up_to);
             self.decide(process, out);
             self.announce(out);
         } else {
@@ -150,7 +152,8 @@ impl<C: Payload> Replica<C> {
     pub fn redeliver_after(&mut self, snapshot: &LogSnapshot) -> bool {
         let is_retained = (self.log.truncated()..=self.chosen).contains(&snapshot.index);
         if is_retained {
-            (self.delivered, self.delivered_led_by) = (snapshot.index, snapshot.led_by);
+            self.delivered = snapshot.index;
+            self.delivered_led_by = snapshot.led_by;
         }
         is_retained
     }
@@ -182,8 +185,10 @@ impl<C: Payload> Replica<C> {
             self.log.put(index, ballot, entry);
             self.advance(update.chosen, &mut out);
         }
-        (self.promised, self.round) = (update.promised, update.promised.round);
-        (self.accepted_up_to, self.chosen_by_all) = (update.accepted_up_to, update.chosen_by_all);
+        self.promised = update.promised;
+        self.round = update.promised.round;
+        self.accepted_up_to = update.accepted_up_to;
+        self.chosen_by_all = update.chosen_by_all;
         self.mark_written().synced_chosen = update.chosen;
         self.chosen == update.chosen && (self.chosen..=self.log.last()).contains(&self.accepted_up_to)
     }
