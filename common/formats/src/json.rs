@@ -7,7 +7,7 @@ mod encoder;
 mod writer;
 
 pub use encoder::ValueSeed;
-pub use writer::{plain_len, write_int, write_string};
+pub use writer::{plain_len, write_string};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

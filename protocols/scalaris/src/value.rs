@@ -18,8 +18,9 @@ use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::display::Base64Display;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use formats::json::{INTEGER_DIGITS_MAX, write_int, write_string};
+use formats::json::{INTEGER_DIGITS_MAX, write_string};
 use num_bigint::BigInt;
+use std::fmt::NumBuffer;
 use std::io::{self, Write};
 use store::value::{Builder, DEPTH_MAX, ObjectMembers, RawView, View};
 use store::{Data, Value};
@@ -249,7 +250,7 @@ fn write_view(out: &mut Vec<u8>, view: RawView<'_>, is_outermost: bool) -> io::R
         RawView::Null => out.write_all(b"null"),
         RawView::Bool(true) => out.write_all(b"true"),
         RawView::Bool(false) => out.write_all(b"false"),
-        RawView::Int(i) => write_int(i, out),
+        RawView::Int(i) => out.write_all(i.format_into(&mut NumBuffer::new()).as_bytes()),
         RawView::LargeInt(bytes) => {
             let i = BigInt::from_signed_bytes_be(bytes);
             if i.bits() > INTEGER_BITS_MAX {

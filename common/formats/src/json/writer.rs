@@ -7,19 +7,17 @@ use super::{BYTES_KEY, to_json};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use num_bigint::BigInt;
+use std::fmt::NumBuffer;
 use std::io::{self, Write};
 use store::Data;
 use store::value::RawView;
-
-/// The length of `i64::MIN` in decimal.
-const INT_BYTES_MAX: usize = 20;
 
 pub(super) fn write_view(view: RawView<'_>, out: &mut impl Write) -> io::Result<()> {
     match view {
         RawView::Null => out.write_all(b"null"),
         RawView::Bool(true) => out.write_all(b"true"),
         RawView::Bool(false) => out.write_all(b"false"),
-        RawView::Int(i) => write_int(i, out),
+        RawView::Int(i) => out.write_all(i.format_into(&mut NumBuffer::new()).as_bytes()),
         RawView::LargeInt(bytes) => {
             write!(out, "{}", to_json(&Data::Int(BigInt::from_signed_bytes_be(bytes))))
         }
@@ -52,21 +50,6 @@ pub(super) fn write_view(view: RawView<'_>, out: &mut impl Write) -> io::Result<
                 write_view(member, out)?;
             }
             out.write_all(b"}")
-        }
-    }
-}
-
-/// Writes an integer in decimal, without the overhead of `fmt`.
-#[inline]
-pub fn write_int(i: i64, out: &mut impl Write) -> io::Result<()> {
-    // The digits are filled in from the end, so the byte before them is still the sign.
-    let (mut text, mut start, mut rest) = ([b'-'; INT_BYTES_MAX], INT_BYTES_MAX, i.unsigned_abs());
-    loop {
-        start -= 1;
-        text[start] = b'0' + u8::try_from(rest % 10).unwrap_or(0);
-        rest /= 10;
-        if rest == 0 {
-            return out.write_all(&text[start - usize::from(i < 0)..]);
         }
     }
 }

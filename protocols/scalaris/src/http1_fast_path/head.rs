@@ -10,6 +10,7 @@ use crate::call::Page;
 use auth::is_browser_header;
 use core::time::Duration;
 use ring::Time;
+use std::fmt::NumBuffer;
 use std::time::UNIX_EPOCH;
 use telemetry::moment::Moment;
 
@@ -85,7 +86,7 @@ impl ResponseHeadWriter {
             answer.extend_from_slice(b"Connection: close\r\n");
         }
         answer.extend_from_slice(b"Content-Length: ");
-        answer.extend_from_slice(itoa::Buffer::new().format(body_bytes).as_bytes());
+        answer.extend_from_slice(body_bytes.format_into(&mut NumBuffer::new()).as_bytes());
         answer.extend_from_slice(self.end.as_bytes());
     }
 }
