@@ -39,6 +39,9 @@ type ChangeQuery struct {
 	Share, Shares uint32
 	// Limit is the most changes in a batch, which a revision can exceed. The default is 1000.
 	Limit uint32
+	// WholeTransactions delivers whole transactions, in an order in which they could have run, and sets [Changes.IsConsistent].
+	// The watch then waits for an unavailable partition that it needs. It is not allowed with Collections or Shares.
+	WholeTransactions bool
 }
 
 // Change is one change of a plain key, or of a key in a collection. Its TTL is the one that the change has set or kept.
@@ -51,7 +54,8 @@ type Change struct {
 	Cause string
 	// Transaction names the transaction that has written a plain key, if one has.
 	Transaction string
-	// IsPartial means that a later batch has further changes of the same revision.
+	// IsPartial means that a later batch has further changes of the same revision, or with WholeTransactions of the
+	// same transaction.
 	IsPartial bool
 }
 
@@ -65,6 +69,9 @@ type Changes struct {
 	// Lag is a lower bound for how far the consumer is behind, or 0 if it has caught up.
 	// It includes the time for which the batch has waited for the consumer.
 	Lag time.Duration
+	// IsConsistent means that a copy with all events so far is the result of some of the committed transactions, run one
+	// after another. Only WholeTransactions sets it.
+	IsConsistent bool
 }
 
 // ChangeWatch delivers each change once, and those of one plain key or one collection in order.
@@ -92,7 +99,8 @@ type changeBatch struct {
 // merge appends the next batch, if that fits.
 func (b *changeBatch) merge(next changeBatch, limit int) (fits bool) {
 	isTooLarge := len(b.Events)+len(next.Events) > limit || b.bytes+next.bytes > mergedBytesMax
-	if b.isSealed || isTooLarge && len(b.Events) > 0 && len(next.Events) > 0 {
+	hidesMark := b.IsConsistent && !next.IsConsistent
+	if b.isSealed || hidesMark || isTooLarge && len(b.Events) > 0 && len(next.Events) > 0 {
 		return false
 	}
 	next.Events, next.bytes = append(b.Events, next.Events...), b.bytes+next.bytes
@@ -108,6 +116,7 @@ func (c *Client) WatchChanges(ctx context.Context, q ChangeQuery) (*ChangeWatch,
 	}
 	request := &pb.WatchChangesRequest{
 		Prefix: q.Prefix, Collections: q.Collections, Filter: filter, Share: q.Share, Shares: q.Shares, Limit: q.Limit,
+		WholeTransactions: q.WholeTransactions,
 	}
 	for _, position := range q.Positions {
 		if len(position) > 0 {
@@ -220,6 +229,10 @@ func (f *changeFeed) read(e *exchange) ([]changeBatch, *Error) {
 }
 
 func (f *changeFeed) accept(response *pb.WatchChangesResponse) ([]changeBatch, *Error) {
+	if f.request.WholeTransactions && response.IsConsistent == nil {
+		return nil, notApplied(nil, codeUpgradeUnfinished, "the node cannot deliver whole transactions",
+			"it is older than this client", "upgrade all nodes before their clients")
+	}
 	position := response.Position
 	if len(position) == 0 && len(f.request.Positions) == 1 {
 		position = f.request.Positions[0]
@@ -235,7 +248,7 @@ func (f *changeFeed) accept(response *pb.WatchChangesResponse) ([]changeBatch, *
 	}
 	f.request.Positions, f.request.WithValues = [][]byte{position}, false
 	batch := changeBatch{isSealed: f.madeAt.IsZero(), madeAt: time.Now(), Changes: Changes{
-		Position: append([]byte(nil), position...), IsListing: response.IsListing,
+		Position: append([]byte(nil), position...), IsListing: response.IsListing, IsConsistent: response.GetIsConsistent(),
 		Lag: time.Duration(response.LagMilliseconds) * time.Millisecond,
 	}}
 	if interval := time.Duration(response.IntervalMicroseconds) * time.Microsecond; interval > 0 && interval < time.Since(f.madeAt) {

@@ -40,7 +40,8 @@ pub struct ChangeEvent {
     pub ttl: Option<Duration>,
     /// Names the transaction that has written a plain key.
     pub transaction: Option<String>,
-    /// Whether further events of the same revision follow in a later batch. Only a very large revision is split.
+    /// Whether further events of the same revision follow in a later batch. Only a very large revision is split. The same holds
+    /// for a transaction with [`WatchChanges::whole_transactions`].
     pub is_partial: bool,
 }
 
@@ -57,6 +58,9 @@ pub struct ChangeBatch {
     /// A lower bound for how far the consumer is behind, or zero if it has caught up. It includes the time for which the
     /// batch has waited for the consumer.
     pub lag: Duration,
+    /// Whether a copy with all events so far is the result of some of the committed transactions, run one after another.
+    /// Only [`WatchChanges::whole_transactions`] sets it.
+    pub is_consistent: bool,
 }
 
 /// The options of a watch of every change; see [`Client::watch_changes`].
@@ -127,6 +131,13 @@ impl WatchChanges {
         self
     }
 
+    /// Delivers whole transactions, in an order in which they could have run, and sets [`ChangeBatch::is_consistent`]. The
+    /// watch then waits for an unavailable partition that it needs. It cannot have a share, or follow collections.
+    pub fn whole_transactions(mut self) -> WatchChanges {
+        self.request.whole_transactions = true;
+        self
+    }
+
     /// Delivers the current values first.
     pub fn with_values(mut self) -> WatchChanges {
         self.request.with_values = true;
@@ -185,6 +196,8 @@ impl ChangeWatch {
             self.client.run_hedged(HEDGE_DELAY, Target::Near, Effect::Read, call).await?;
         if first.position.is_empty() {
             return Err(Error::malformed_response(&node.address, "a watch has begun without a position"));
+        } else if self.request.whole_transactions && first.is_consistent.is_none() {
+            return Err(Error::unknown_option("the node cannot deliver whole transactions", &node.address));
         }
         (self.position, self.made_at) = (first.position.to_vec(), Instant::now());
         self.stream = Some(Stream::new(&self.client, node, messages));
@@ -226,7 +239,8 @@ impl ChangeWatch {
             let fits = |next: &v1::WatchChangesResponse| {
                 bytes += next.encoded_len();
                 let has_room = batch.events.len() + next.events.len() <= limit && bytes <= MERGED_BYTES_MAX;
-                has_room || batch.events.is_empty() || next.events.is_empty()
+                let hides_mark = batch.is_consistent && !next.is_consistent();
+                !hides_mark && (has_room || batch.events.is_empty() || next.events.is_empty())
             };
             let Some(message) = stream.next_if(fits) else { return };
             // The next call meets the error again, on a new stream.
@@ -279,6 +293,7 @@ impl ChangeWatch {
             is_listing: message.is_listing,
             partitions_unreachable: message.partitions_unreachable,
             lag: Duration::from_millis(message.lag_milliseconds),
+            is_consistent: message.is_consistent.unwrap_or(false),
         })
     }
 }

@@ -149,11 +149,15 @@ impl Error {
         ))
     }
 
-    /// A node of 0.9 has ignored an option.
     pub(crate) fn unknown_listing_option(endpoint: &str) -> Error {
+        Error::unknown_option("the node does not know an option of this listing", endpoint)
+    }
+
+    /// A node of 0.9 has ignored an option.
+    pub(crate) fn unknown_option(message: &'static str, endpoint: &str) -> Error {
         let report = errors::Diagnostic::new(
             errors::UPGRADE_UNFINISHED,
-            "the node does not know an option of this listing",
+            message,
             "it is older than this client",
             "upgrade all nodes before their clients",
         );

@@ -4,6 +4,7 @@
 //! on the crates `ring`, `paxos` and `store`; `docs/design` describes how they work together.
 
 mod admin;
+pub mod assembler;
 mod backup;
 mod config;
 mod context;

@@ -1,19 +1,25 @@
 //! The position of a watch of every change, as the token that clients store and patch.
 //!
 //! A token has the cursors of one share of the partitions, so that tokens can be split and merged. Its
-//! checksum also covers the watched prefixes.
+//! checksum also covers the watched prefixes. That of a watch of whole transactions has another format, and its
+//! [`Assembly`] follows the cursors.
 //!
 //! Invariant: any bytes decode to a token or to `None`, and take memory in proportion to their length.
 
 use crate::tokens::checksum;
 use crate::v1;
-use messages::key_watch::{CURSOR_UNLISTED, Progress, Share, WatchPosition};
+use messages::key_watch::{Assembly, CURSOR_UNLISTED, Progress, Share, WatchPosition};
 use ring::{PartitionId, Partitions, RingId};
 use std::collections::BTreeMap;
 use store::Key;
 use store::history::Scope;
 
 const FORMAT: u8 = 4;
+const WHOLE_FORMAT: u8 = 5;
+/// An entry that was delivered ahead takes a slot: its partition and its index, or zeros.
+const SLOT_BYTES: usize = 12;
+/// The number of slots is a power of two from this one on, because only a token of the same length can be patched.
+const SLOTS_MIN: usize = 8;
 /// Equal bytes end a patch if there are more of them than another patch would take.
 const PATCH_BYTES: usize = 8;
 
@@ -28,6 +34,8 @@ struct Token {
     /// For each partition of the share, its index plus one, or 0 before its listing.
     cursors: Vec<u64>,
     progress: BTreeMap<PartitionId, Progress>,
+    /// Only the token of a watch of whole transactions has one.
+    assembly: Option<Assembly>,
 }
 
 /// Why some tokens are no position for a watch.
@@ -41,32 +49,75 @@ pub enum TokenError {
     Missing(usize),
     /// Two have this partition of the share.
     Twice(usize),
+    /// One is from a watch of whole transactions, which this one is not.
+    OfWholeTransactions,
 }
 
 /// The token of a position in one share.
 pub fn encode(position: &WatchPosition, scope: Scope, prefixes: &[Key], share: Share) -> Vec<u8> {
+    let mut out = encode_position(FORMAT, position, scope, share);
+    out.extend(checksum(&out, prefixes));
+    out
+}
+
+/// The token of a watch of whole transactions.
+pub fn encode_whole(position: &WatchPosition, assembly: &Assembly, prefixes: &[Key]) -> Vec<u8> {
+    let mut out = encode_position(WHOLE_FORMAT, position, Scope::Keys, Share::ALL);
+    let slots = assembly.ahead.len().next_power_of_two().max(SLOTS_MIN);
+    let end = out.len() + slots * SLOT_BYTES;
+    for (partition, index) in &assembly.ahead {
+        out.extend(partition.0.to_le_bytes());
+        out.extend(index.to_le_bytes());
+    }
+    out.resize(end, 0);
+    out.extend(u32::try_from(slots).unwrap_or(u32::MAX).to_le_bytes());
+    out.push(u8::from(assembly.is_consistent));
+    out.extend(checksum(&out, prefixes));
+    out
+}
+
+fn encode_position(format: u8, position: &WatchPosition, scope: Scope, share: Share) -> Vec<u8> {
     let (number, range) =
         (|n: usize| u32::try_from(n).unwrap_or(u32::MAX), share.range(position.indexes.len()));
     let cursor = |index: &u64| if *index == CURSOR_UNLISTED { 0 } else { index.saturating_add(1) };
     let (count, first) = (number(position.indexes.len()), number(range.start));
     let cursors: Vec<u64> = position.indexes[range].iter().map(cursor).collect();
     let token = (scope, position.ring.0, count, first, cursors, &position.progress);
-    let mut out = postcard::serialize_with_flavor(&token, vec![FORMAT]).unwrap_or_default();
-    out.extend(checksum(&out, prefixes));
-    out
+    postcard::serialize_with_flavor(&token, vec![format]).unwrap_or_default()
 }
 
 /// Whether a position belongs to a watch of every change, if it is valid at all.
 pub fn is_of_every_change(position: &[u8]) -> bool {
-    position.first() == Some(&FORMAT)
+    matches!(position.first(), Some(&(FORMAT | WHOLE_FORMAT)))
+}
+
+/// Splits the content of a token of whole transactions into its position and its assembly.
+fn split_assembly(content: &[u8]) -> Option<(&[u8], Assembly)> {
+    let (is_consistent, rest) = content.split_last()?;
+    let (rest, slots) = rest.split_last_chunk()?;
+    let slots_bytes = usize::try_from(u32::from_le_bytes(*slots)).ok()?.checked_mul(SLOT_BYTES)?;
+    let (position, slots) = rest.split_at_checked(rest.len().checked_sub(slots_bytes)?)?;
+    let mut assembly = Assembly { is_consistent: *is_consistent == 1, ..Assembly::default() };
+    for slot in slots.as_chunks::<SLOT_BYTES>().0 {
+        let index = u64::from_le_bytes(*slot.last_chunk()?);
+        if index > 0 {
+            assembly.ahead.insert((PartitionId(u32::from_le_bytes(*slot.first_chunk()?)), index));
+        }
+    }
+    Some((position, assembly))
 }
 
 fn decode(bytes: &[u8], scope: Scope, prefixes: &[Key]) -> Option<Token> {
     let (content, _) =
         bytes.split_last_chunk().filter(|(content, sum)| checksum(content, prefixes) == **sum)?;
+    let (content, assembly) = match content.split_first()? {
+        (&FORMAT, rest) => (rest, None),
+        (&WHOLE_FORMAT, rest) => split_assembly(rest).map(|(rest, assembly)| (rest, Some(assembly)))?,
+        _ => return None,
+    };
     let (its_scope, ring, count, first, cursors, progress): (Scope, _, _, _, _, _) =
-        postcard::from_bytes(content.strip_prefix(&[FORMAT])?).ok()?;
-    let token = Token { ring, count, first, cursors, progress };
+        postcard::from_bytes(content).ok()?;
+    let token = Token { ring, count, first, cursors, progress, assembly };
     let end = token.first.checked_add(u32::try_from(token.cursors.len()).ok()?)?;
     let is_valid = its_scope == scope
         && end <= token.count
@@ -82,12 +133,35 @@ pub fn merge(
     prefixes: &[Key],
     share: Share,
 ) -> Result<WatchPosition, TokenError> {
-    let (mut origin, mut indexes, mut progress) = (None, Vec::new(), BTreeMap::new());
+    match merge_any(tokens, scope, prefixes, share)? {
+        (position, None) => Ok(position),
+        // This watch would repeat the events that were delivered ahead.
+        (_, Some(_)) => Err(TokenError::OfWholeTransactions),
+    }
+}
+
+/// The position of a watch of whole transactions, from its own token or from those of other watches of every change.
+pub fn merge_whole(
+    tokens: &[impl AsRef<[u8]>],
+    prefixes: &[Key],
+) -> Result<(WatchPosition, Assembly), TokenError> {
+    let (position, assembly) = merge_any(tokens, Scope::Keys, prefixes, Share::ALL)?;
+    Ok((position, assembly.unwrap_or_default()))
+}
+
+fn merge_any(
+    tokens: &[impl AsRef<[u8]>],
+    scope: Scope,
+    prefixes: &[Key],
+    share: Share,
+) -> Result<(WatchPosition, Option<Assembly>), TokenError> {
+    let (mut origin, mut indexes, mut progress, mut assembly) = (None, Vec::new(), BTreeMap::new(), None);
     for bytes in tokens {
         let mut token = decode(bytes.as_ref(), scope, prefixes).ok_or(TokenError::Invalid)?;
         if *origin.get_or_insert((token.ring, token.count)) != (token.ring, token.count) {
             return Err(TokenError::MixedRings);
         }
+        assembly = token.assembly.take().or(assembly);
         indexes.resize(PartitionId(token.count).index(), None);
         let range = share.range(indexes.len());
         for (cursor, partition) in token.cursors.iter().zip((token.first..).map(PartitionId)) {
@@ -106,11 +180,8 @@ pub fn merge(
     if let Some(missing) = share.range(indexes.len()).find(|slot| indexes[*slot].is_none()) {
         return Err(TokenError::Missing(missing));
     }
-    Ok(WatchPosition {
-        ring: RingId(ring),
-        indexes: indexes.into_iter().map(Option::unwrap_or_default).collect(),
-        progress,
-    })
+    let indexes = indexes.into_iter().map(Option::unwrap_or_default).collect();
+    Ok((WatchPosition { ring: RingId(ring), indexes, progress }, assembly))
 }
 
 /// The patches that turn one token into the next, unless the whole token is shorter or has another length.
@@ -190,6 +261,26 @@ mod tests {
         assert_eq!(merged(&[&whole[0], &thirds[1]]), Err(TokenError::Twice(2)));
         let other = encode(&WatchPosition { ring: RingId(8), ..position() }, Scope::Keys, &[], Share::ALL);
         assert_eq!(merged(&[&thirds[0], &other]), Err(TokenError::MixedRings));
+    }
+
+    #[test]
+    fn the_token_of_whole_transactions_keeps_its_bytes_and_its_length_and_fits_no_other_watch() {
+        let position = WatchPosition { ring: RingId(7), indexes: vec![3, 4], progress: BTreeMap::new() };
+        let assembly = Assembly { ahead: [(PartitionId(1), 0x0206)].into(), is_consistent: true };
+        let token = encode_whole(&position, &assembly, &[]);
+        let slots = [&b"\x01\0\0\0\x06\x02"[..], &[0; 90]].concat();
+        let content =
+            [&b"\x05\x00\x07\x02\x00\x02\x04\x05\x00"[..], &slots[..], &b"\x08\0\0\0\x01"[..]].concat();
+        assert_eq!(token[..token.len() - 8], content[..]);
+        assert_eq!(encode_whole(&position, &Assembly::default(), &[]).len(), token.len());
+        assert_eq!(merge_whole(&[&token], &[]), Ok((position.clone(), assembly)));
+        assert_eq!(merge(&[&token], Scope::Keys, &[], Share::ALL), Err(TokenError::OfWholeTransactions));
+        for length in 0..token.len() - 8 {
+            let cut = [&token[..length], &checksum(&token[..length], &[])[..]].concat();
+            assert_eq!(merge_whole(&[cut], &[]), Err(TokenError::Invalid), "{length}");
+        }
+        let halves = [1, 2].map(|part| encode(&position, Scope::Keys, &[], Share { part, parts: 2 }));
+        assert_eq!(merge_whole(&halves, &[]), Ok((position, Assembly::default())));
     }
 
     #[test]

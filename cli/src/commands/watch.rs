@@ -47,6 +47,10 @@ pub(crate) struct Watch {
     /// Print every change of the plain keys exactly once, and fail if they have no history
     #[arg(long)]
     every_change: bool,
+    /// Print whole transactions, in an order in which they could have run. Each line of -o json says whether
+    /// a copy is_consistent after it
+    #[arg(long, requires = "every_change", conflicts_with_all = ["share", "collections"])]
+    whole_transactions: bool,
     /// Print only the newest state of each plain key, even if it has a history
     #[arg(long, conflicts_with_all = ["history", "collection"])]
     latest: bool,
@@ -143,6 +147,7 @@ impl Watch {
             is_of_collections: self.collections,
             is_requested: self.every_change || self.collections,
             is_initial: self.initial,
+            is_whole: self.whole_transactions,
             events_max: self.events,
         }
     }

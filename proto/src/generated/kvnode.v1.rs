@@ -10797,6 +10797,13 @@ pub struct WatchChangesRequest {
     /// The revision or log entry that reaches it stays whole.
     #[prost(uint32, tag = "16")]
     pub limit: u32,
+    /// Whether each response has whole transactions, in an order in which they could
+    /// have run, and says whether the copy "is_consistent". The watch then waits for
+    /// an unavailable partition that it needs. Not allowed with "collections" or
+    /// shares. It can resume a watch without this option, but not the reverse.
+    /// Since 0.10.
+    #[prost(bool, tag = "17")]
+    pub whole_transactions: bool,
 }
 /// Some changes, and the position after them. The first response is sent as soon
 /// as the watch has started. It has a whole position and no events. Responses
@@ -10836,6 +10843,11 @@ pub struct WatchChangesResponse {
     /// plus this interval, or at its arrival if that is earlier or the interval is 0.
     #[prost(uint64, tag = "7")]
     pub interval_microseconds: u64,
+    /// Whether a copy with all events so far is the result of some of the committed
+    /// transactions, run one after another. It is set in every response to
+    /// "whole_transactions", so a node that omits it does not know that option.
+    #[prost(bool, optional, tag = "16")]
+    pub is_consistent: ::core::option::Option<bool>,
 }
 /// Overwrites a part of a position. It never changes the position's length.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10877,7 +10889,8 @@ pub struct ChangeEvent {
     #[prost(string, tag = "16")]
     pub transaction: ::prost::alloc::string::String,
     /// Whether further events of the same revision follow in a later response. Only
-    /// a revision of more than 8192 events, or of many megabytes, is split.
+    /// a revision of more than 8192 events, or of many megabytes, is split. With
+    /// "whole_transactions", the same holds for a transaction.
     #[prost(bool, tag = "17")]
     pub is_partial: bool,
 }

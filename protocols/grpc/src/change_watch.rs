@@ -45,7 +45,7 @@ impl Intervals {
 /// A batch, with the patches that replace its position.
 type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
 
-fn event_to_wire(delivered: DeliveredEvent, form: ValueForm) -> v1::ChangeEvent {
+fn event_to_wire(delivered: DeliveredEvent, is_partial: bool, form: ValueForm) -> v1::ChangeEvent {
     let WatchEvent { index, kind, name, item, version, value, ttl_ms, .. } = delivered.event;
     let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
     let (cause, other_cause) = match kind {
@@ -66,19 +66,20 @@ fn event_to_wire(delivered: DeliveredEvent, form: ValueForm) -> v1::ChangeEvent 
         wire.collection = core::mem::take(&mut wire.key);
         wire.set_action(Action::Clear);
     }
-    wire.is_partial = kind == EventKind::Revised { is_partial: true };
+    wire.is_partial = is_partial || kind == EventKind::Revised { is_partial: true };
     wire
 }
 
 fn batch_to_wire((batch, patches): Patched, interval_us: u64, form: ValueForm) -> v1::WatchChangesResponse {
     v1::WatchChangesResponse {
-        events: batch.events.into_iter().map(|event| event_to_wire(event, form)).collect(),
+        events: batch.events.into_iter().map(|event| event_to_wire(event, batch.is_partial, form)).collect(),
         position: (if patches.is_some() { Vec::new() } else { batch.position }).into(),
         position_patches: patches.unwrap_or_default(),
         is_listing: batch.is_listing,
         partitions_unreachable: u32::try_from(batch.unreachable).unwrap_or(u32::MAX),
         lag_milliseconds: u64::try_from(batch.lag.as_millis()).unwrap_or(u64::MAX),
         interval_microseconds: interval_us,
+        is_consistent: batch.is_consistent,
     }
 }
 
@@ -105,6 +106,7 @@ impl GrpcApi {
             limit: count(r.limit),
             positions: r.positions.iter().map(|token| &token[..]).collect(),
             with_values: r.with_values,
+            whole_transactions: r.whole_transactions,
         };
         let watcher = self.0.watch_changes(query).await?;
         Ok(encoded_stream::spawn(self, waiter, |api, responses| async move {

@@ -33,6 +33,8 @@ impl Lag {
 pub struct ChangeWatchStats {
     /// What each open watch follows, and its lag.
     open: Mutex<BTreeMap<u64, (Scope, Lag)>>,
+    /// For each open watch of whole transactions, whether its copy is consistent, and its memory.
+    assemblies: Mutex<BTreeMap<u64, (bool, usize)>>,
     opened: AtomicU64,
     events: AtomicU64,
     gaps: AtomicU64,
@@ -76,6 +78,11 @@ impl ChangeWatchStats {
         page.count("kvnode_watch_gaps_total", &[], self.gaps.load(Ordering::Relaxed));
         page.count("kvnode_watches_lost_total", &[], self.lost.load(Ordering::Relaxed));
         page.sample("kvnode_watch_lag_seconds", &[], self.highest_lag().as_secs_f64());
+        let assemblies = self.assemblies.lock();
+        let inconsistent = assemblies.values().filter(|(is_consistent, _)| !is_consistent).count();
+        page.count("kvnode_watches_inconsistent", &[], ring::to_u64(inconsistent));
+        let bytes = assemblies.values().map(|(_, bytes)| bytes).sum();
+        page.count("kvnode_watch_buffer_bytes", &[], ring::to_u64(bytes));
     }
 }
 
@@ -89,6 +96,11 @@ impl OpenWatch {
         }
     }
 
+    /// Notes the state of a watch of whole transactions after a batch.
+    pub(crate) fn record_assembly(&self, is_consistent: bool, bytes: usize) {
+        self.stats.assemblies.lock().insert(self.id, (is_consistent, bytes));
+    }
+
     /// Notes that the connection has taken the last batch.
     pub(crate) fn end_wait(&self) {
         if let Some((_, lag)) = self.stats.open.lock().get_mut(&self.id) {
@@ -100,6 +112,7 @@ impl OpenWatch {
 impl Drop for OpenWatch {
     fn drop(&mut self) {
         self.stats.open.lock().remove(&self.id);
+        self.stats.assemblies.lock().remove(&self.id);
     }
 }
 

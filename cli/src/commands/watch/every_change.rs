@@ -50,10 +50,13 @@ fn event_json(event: &ChangeEvent) -> Json {
     json
 }
 
-fn batch_json(batch: &ChangeBatch, position: &[u8]) -> Json {
+fn batch_json(batch: &ChangeBatch, position: &[u8], is_whole: bool) -> Json {
     let events: Vec<Json> = batch.events.iter().map(event_json).collect();
     let mut json = keys_json(&events, batch.is_listing, Some(position), batch.partitions_unreachable);
     json["lag_milliseconds"] = json!(batch.lag.as_millis());
+    if is_whole {
+        json["is_consistent"] = batch.is_consistent.into();
+    }
     json
 }
 
@@ -64,6 +67,7 @@ pub(super) struct EveryChange {
     /// Whether a flag has asked for it. Otherwise it prints and ends like a watch without a history.
     pub(super) is_requested: bool,
     pub(super) is_initial: bool,
+    pub(super) is_whole: bool,
     pub(super) events_max: Option<u64>,
 }
 
@@ -83,6 +87,9 @@ impl EveryChange {
         if self.is_of_collections {
             options = options.collections();
         }
+        if self.is_whole {
+            options = options.whole_transactions();
+        }
         options.start().await
     }
 
@@ -97,10 +104,13 @@ impl EveryChange {
         if format == Format::Json && (self.is_requested || self.events_max == Some(0) && !self.is_initial) {
             let mut first = keys_json(&[], self.is_initial, Some(watch.position()), 0);
             first["lag_milliseconds"] = 0.into();
+            if self.is_whole {
+                first["is_consistent"] = false.into();
+            }
             printer.print(&[], || first)?;
         }
         let (mut printed, mut unreachable) = (watch.position().to_vec(), 0);
-        let mut was_listing = self.is_initial;
+        let (mut was_listing, mut was_consistent) = (self.is_initial, false);
         let mut printed_at: Option<Instant> = None;
         while printer.events_left > 0 {
             let batch = match watch.next().await {
@@ -119,15 +129,26 @@ impl EveryChange {
             };
             let has_reach_changed = warn_of_reach(&mut unreachable, batch.partitions_unreachable);
             let has_listed = core::mem::replace(&mut was_listing, batch.is_listing) && !batch.is_listing;
+            let has_mark_changed =
+                core::mem::replace(&mut was_consistent, batch.is_consistent) != batch.is_consistent;
+            let is_mark_shown = has_mark_changed && format != Format::Json;
+            if is_mark_shown && !batch.is_consistent {
+                print_stderr("the next changes may be parts of transactions");
+            }
             let has_progress = watch.position() != printed || !batch.lag.is_zero();
             let is_position_old = printed_at.is_some_and(|at| at.elapsed() >= POSITION_INTERVAL);
             if !batch.events.is_empty()
                 || has_reach_changed
                 || has_listed
+                || has_mark_changed
                 || (self.is_requested || is_position_old) && has_progress
             {
-                printer.print_changes(&batch.events, || batch_json(&batch, watch.position()))?;
+                printer
+                    .print_changes(&batch.events, || batch_json(&batch, watch.position(), self.is_whole))?;
                 (printed, printed_at) = (watch.position().to_vec(), Some(Instant::now()));
+            }
+            if is_mark_shown && batch.is_consistent {
+                print_stderr("the changes so far are whole transactions");
             }
         }
         Ok(())

@@ -38,7 +38,8 @@ class Change:
         version: The version of a plain key after the change, or the collection's revision.
         ttl: The TTL that the change has set or kept on a plain key.
         transaction: Names the transaction that has written a plain key; empty if none has.
-        is_partial: Whether a later batch has further changes of the same revision.
+        is_partial: Whether a later batch has further changes of the same revision, or with `whole_transactions`
+            of the same transaction.
         age: Only in `Client.history`: it is at least so many seconds old.
     """
 
@@ -70,6 +71,8 @@ class Changes:
         lag: The consumer is at least so many seconds behind; 0 if it has caught up. It includes the time for which
             the batch has waited for the consumer.
         partitions_unreachable: How many partitions have no quorum for now. Their changes follow later.
+        is_consistent: Whether a copy with all events so far is the result of some of the committed transactions, run
+            one after another. Only `whole_transactions` sets it.
     """
 
     events: list[Change]
@@ -77,6 +80,7 @@ class Changes:
     is_listing: bool = False
     lag: float = 0
     partitions_unreachable: int = 0
+    is_consistent: bool = False
 
 
 def change_of(event: Message) -> Change:
@@ -137,6 +141,7 @@ class ChangeFeed(Feed):
                 message["is_listing"],
                 int(message["lag_milliseconds"]) / 1000,
                 message["partitions_unreachable"],
+                bool(message.get("is_consistent")),
             )
             self._start = {"positions": [changes.position]}
             is_current = not changes.partitions_unreachable and not changes.is_listing
@@ -152,8 +157,11 @@ class ChangeFeed(Feed):
         has_room = len(events) <= (self._request["limit"] or LIMIT_DEFAULT) and size_bytes <= MERGED_BYTES_MAX
         if first.events and second.events and not has_room:
             return None
-        # The rest of a partial revision is promised for a later batch.
-        if self._request["collections"] and any(event.is_partial for event in first.events):
+        # The rest of a partial revision or transaction is promised for a later batch.
+        may_be_partial = self._request["collections"] or "whole_transactions" in self._request
+        if may_be_partial and any(event.is_partial for event in first.events):
+            return None
+        if first.is_consistent and not second.is_consistent:
             return None
         return replace(following, events=[replace(second, events=events)], size_bytes=size_bytes)
 

@@ -136,6 +136,7 @@ class Client(KeySpace):
         position: str | Sequence[str] | None = None,
         share: tuple[int, int] | None = None,
         limit: int = 1000,
+        whole_transactions: bool = False,
     ) -> Opening[ChangeWatch]:
         """Returns every change of the plain keys with a prefix exactly once, in batches. It needs `keep_history`.
 
@@ -150,8 +151,14 @@ class Client(KeySpace):
                 consumers, and give each new one the list of all their positions.
             share: (2, 8) follows only the second of eight parts of the keys or collections.
             limit: The most changes in a batch, up to 10,000. Only the revision or transaction that reaches it stays whole.
+            whole_transactions: Whether to deliver whole transactions, in an order in which they could have run. Each
+                batch then says whether a copy `is_consistent`, and the watch waits for an unavailable partition that it
+                needs. It is not allowed with `collections` or `share`.
         """
         request = {"prefix": prefix, "collections": collections, "limit": limit, **selection(where, params)}
+        # A node of release 0.9 refuses a field that it does not know.
+        if whole_transactions:
+            request["whole_transactions"] = True
         feed = ChangeFeed(self._transport, {**request, **share_of(share)}, start_of(with_values, position))
         return Opening("watch_changes", ChangeWatch._open(feed))
 

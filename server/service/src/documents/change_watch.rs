@@ -1,5 +1,5 @@
 //! A watch of every change of plain keys or of many collections. The core reads the history, and this filters
-//! and meters it.
+//! and meters it. With whole transactions, the events pass through an assembler first (`whole`).
 //!
 //! Invariants:
 //! 1. Each batch has the position after exactly its events, so a client that resumes from it gets every
@@ -8,19 +8,23 @@
 //! 3. Each request is checked against the caller's current permissions. If they cover other keys, the watch
 //!    ends.
 
+mod whole;
+
 use super::DocumentFilter;
 use super::key_watch::{BUSY_PAUSE, BUSY_PAUSES_MAX};
 use super::watch_errors::{self, is_busy};
 use crate::Api;
 use crate::error::failure;
 use crate::watch_stats::OpenWatch;
-use auth::Permission;
+use auth::{Caller, Permission};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
+use dht::assembler::{Assembler, AssemblyLimits};
 use messages::Failure;
+use messages::compat::Capability;
 use messages::key_watch::{
-    CURSOR_UNLISTED, EventKind, KeyChanges, KeyWatch, PositionLoss, Share, WatchEvent, WatchPosition,
-    WatchSource,
+    Assembly, CURSOR_UNLISTED, EventKind, KeyChanges, KeyWatch, PositionLoss, Share, WatchEvent,
+    WatchPosition, WatchSource,
 };
 use proto::error::ApiError;
 use proto::watch_token;
@@ -30,6 +34,7 @@ use std::sync::Arc;
 use store::Key;
 use store::history::Scope;
 use tokio::time::sleep;
+use whole::Whole;
 
 /// The default and the upper limit of the events in one batch.
 const EVENTS_DEFAULT: usize = 1000;
@@ -52,6 +57,8 @@ pub struct ChangeQuery<'a> {
     pub positions: Vec<&'a [u8]>,
     /// Whether a watch without a position lists the current values first.
     pub with_values: bool,
+    /// Whether it delivers whole transactions.
+    pub whole_transactions: bool,
 }
 
 /// An event for a client.
@@ -78,6 +85,10 @@ pub struct ChangeBatch {
     pub unreachable: usize,
     /// A lower bound for the age of the oldest change after the position.
     pub lag: Duration,
+    /// With whole transactions, whether a copy is consistent after it.
+    pub is_consistent: Option<bool>,
+    /// Whether its events belong to a transaction that continues in the next batch.
+    pub is_partial: bool,
 }
 
 /// A watch of every change.
@@ -90,6 +101,7 @@ pub struct ChangeWatcher {
     /// The request to the core, without its position.
     watch: KeyWatch,
     position: WatchPosition,
+    whole: Option<Box<Whole>>,
     unreachable: usize,
     lag: Duration,
     busy_pauses: u32,
@@ -108,14 +120,23 @@ fn common_prefix(prefixes: &[Key]) -> Key {
 impl Api {
     /// Starts a watch of every change. Unless it resumes, every write made after this returns is reported.
     pub async fn watch_changes(&self, query: ChangeQuery<'_>) -> Result<ChangeWatcher, ApiError> {
-        let ChangeQuery { scope, prefix, filter, share, limit, positions, with_values } = query;
+        let ChangeQuery { scope, prefix, filter, share, limit, positions, with_values, whole_transactions } =
+            query;
         let (prefixes, partitions) =
             (self.followed_prefixes(scope, prefix)?, self.info().settings.core.partitions);
         if !(1..=share.parts).contains(&share.part) || share.parts > partitions {
             return Err(watch_errors::unfit_share(share.part, share.parts, partitions));
         }
-        let resumed =
-            (!positions.is_empty()).then(|| watch_token::merge(&positions, scope, &prefixes, share));
+        if whole_transactions {
+            self.check_whole_transactions(scope, share).await?;
+        }
+        let resumed = if positions.is_empty() {
+            None
+        } else if whole_transactions {
+            Some(watch_token::merge_whole(&positions, &prefixes))
+        } else {
+            Some(watch_token::merge(&positions, scope, &prefixes, share).map(|at| (at, Assembly::default())))
+        };
         let resumed = resumed.transpose().map_err(watch_errors::unfit_position)?;
         let events_max = if limit == 0 { EVENTS_DEFAULT } else { limit.min(EVENTS_MAX) };
         let watch = KeyWatch {
@@ -125,16 +146,20 @@ impl Api {
         };
         let start = KeyWatch { is_probe: resumed.is_some(), ..watch.clone() };
         let current = self.poll_watch(start).await?.map_err(|loss| self.watch_lost(loss, scope, prefix))?;
-        let mut position = current.position;
+        let (mut position, mut assembly) = (current.position, Assembly::default());
         if let Some(resumed) = resumed {
-            if resumed.ring != position.ring {
+            if resumed.0.ring != position.ring || resumed.0.indexes.len() != position.indexes.len() {
                 return Err(self.watch_lost(PositionLoss::OtherRing, scope, prefix));
             }
-            position = resumed;
+            (position, assembly) = resumed;
         } else if with_values {
             let range = share.range(position.indexes.len());
             position.indexes[range].fill(CURSOR_UNLISTED);
         }
+        let whole = whole_transactions.then(|| {
+            let limits = AssemblyLimits::of(self.info().settings.core.memory_bytes_max);
+            Box::new(Whole::new(Assembler::new(position.clone(), assembly, limits)))
+        });
         let mut watcher = ChangeWatcher {
             api: self.clone(),
             scope,
@@ -142,6 +167,7 @@ impl Api {
             filter,
             watch,
             position,
+            whole,
             unreachable: current.unreachable.len(),
             lag: Duration::ZERO,
             busy_pauses: 0,
@@ -151,6 +177,18 @@ impl Api {
         let bytes = watcher.positions_bytes();
         self.account().with_room(|| watcher.memory.resize(bytes)).await?;
         Ok(watcher)
+    }
+
+    async fn check_whole_transactions(&self, scope: Scope, share: Share) -> Result<(), ApiError> {
+        if scope != Scope::Keys || share != Share::ALL {
+            return Err(watch_errors::unfit_for_whole_transactions(scope));
+        }
+        let level = self.on_behalf_of(Caller::default()).node_status().await?.durability.feature_level;
+        if level.has(Capability::WholeTransactions) {
+            Ok(())
+        } else {
+            Err(watch_errors::whole_transactions_unavailable())
+        }
     }
 
     /// The prefixes of the names that the caller may follow now.
@@ -173,11 +211,13 @@ impl Api {
 }
 
 impl ChangeWatcher {
-    /// Its position, the core's copy while it waits, and the tokens.
+    /// Its position, the core's copy while it waits, the tokens, and the events that wait for their transactions.
     fn positions_bytes(&self) -> usize {
         let progress_bytes: usize =
             self.position.progress.values().map(|progress| progress.size_bytes()).sum();
-        3 * size_of_val(&self.position.indexes[..]) + 8 * progress_bytes
+        3 * size_of_val(&self.position.indexes[..])
+            + 8 * progress_bytes
+            + self.whole.as_deref().map_or(0, Whole::size_bytes)
     }
 
     /// The batch that tells a client that the watch has started.
@@ -189,9 +229,8 @@ impl ChangeWatcher {
     pub async fn next(&mut self) -> Result<ChangeBatch, ApiError> {
         self.open.end_wait();
         self.memory.force(self.positions_bytes());
-        if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {
-            return Err(watch_errors::permissions_changed(self.scope, &self.prefix));
-        } else if self.unreachable * 2 > self.watch.share.range(self.position.indexes.len()).len() {
+        self.check_permissions()?;
+        if self.unreachable * 2 > self.watch.share.range(self.position.indexes.len()).len() {
             // The last batch has said so. This node is probably cut off, and another would serve the client better.
             let waited = self.api.info().settings.core.operation_deadline;
             return Err(failure(&Failure::Unavailable { waited }, ""));
@@ -211,44 +250,90 @@ impl ChangeWatcher {
     }
 
     fn batch(&self, events: Vec<DeliveredEvent>) -> ChangeBatch {
+        let (whole, prefixes) = (self.whole.as_deref(), &self.watch.prefixes);
+        let position = match whole {
+            Some(whole) => watch_token::encode_whole(&self.position, &whole.assembly, prefixes),
+            None => watch_token::encode(&self.position, self.scope, prefixes, self.watch.share),
+        };
+        if let Some(whole) = whole {
+            self.open.record_assembly(whole.assembly.is_consistent, whole.size_bytes());
+        }
         ChangeBatch {
             events,
-            position: watch_token::encode(&self.position, self.scope, &self.watch.prefixes, self.watch.share),
+            position,
+            is_consistent: whole.map(|whole| whole.assembly.is_consistent),
+            is_partial: whole.is_some_and(|whole| whole.is_partial),
             is_listing: self.position.is_listing(),
             unreachable: self.unreachable,
             lag: self.lag,
         }
     }
 
-    async fn follow(&mut self) -> Result<Vec<DeliveredEvent>, ApiError> {
-        let watch = KeyWatch { position: Some(self.position.clone()), ..self.watch.clone() };
-        let polled = self.api.poll_watch(watch).await?;
-        let KeyChanges { events, position, unreachable, lag, .. } =
-            polled.map_err(|loss| self.api.watch_lost(loss, self.scope, &self.prefix))?;
-        // The permissions may have changed while it waited.
+    fn check_permissions(&self) -> Result<(), ApiError> {
         if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {
             return Err(watch_errors::permissions_changed(self.scope, &self.prefix));
         }
-        let bytes: usize =
-            events.iter().map(|(_, event)| size_of::<DeliveredEvent>() + event.size_bytes()).sum();
-        let bytes = self.positions_bytes() + bytes;
-        self.api.account().with_room(|| self.memory.resize(bytes)).await?;
-        let mut delivered = Vec::with_capacity(events.len());
-        for (partition, mut event) in events {
-            let mut is_unmatched = false;
-            if let (Some(filter), Some(value)) = (&self.filter, &event.value) {
-                is_unmatched = !filter
-                    .matches(self.api.account(), event.item.as_ref().unwrap_or(&event.name), value)
-                    .await?;
-            }
-            if is_unmatched && event.kind == EventKind::Listed {
-                continue;
-            } else if is_unmatched {
-                (event.value, event.ttl_ms) = (None, None);
-            }
-            delivered.push(DeliveredEvent { partition, event, is_unmatched });
-        }
-        (self.position, self.unreachable, self.lag) = (position, unreachable.len(), lag);
-        Ok(delivered)
+        Ok(())
     }
+
+    async fn follow(&mut self) -> Result<Vec<DeliveredEvent>, ApiError> {
+        if self.whole.is_some() {
+            return self.follow_whole().await;
+        }
+        let watch = KeyWatch { position: Some(self.position.clone()), ..self.watch.clone() };
+        let KeyChanges { events, position, unreachable, lag, .. } = self.poll(watch).await?;
+        self.reserve_for(&events).await?;
+        let unmatched = self.find_unmatched(&events).await?;
+        (self.position, self.unreachable, self.lag) = (position, unreachable.len(), lag);
+        Ok(deliver(events, &unmatched))
+    }
+
+    async fn poll(&self, watch: KeyWatch) -> Result<KeyChanges, ApiError> {
+        let polled = self.api.poll_watch(watch).await?;
+        let changes = polled.map_err(|loss| self.api.watch_lost(loss, self.scope, &self.prefix))?;
+        // The permissions may have changed while it waited.
+        self.check_permissions()?;
+        Ok(changes)
+    }
+
+    async fn reserve_for(&mut self, events: &[(PartitionId, WatchEvent)]) -> Result<(), ApiError> {
+        let bytes = self.positions_bytes() + events_bytes(events);
+        self.api.account().with_room(|| self.memory.resize(bytes)).await?;
+        Ok(())
+    }
+
+    /// The numbers of the events whose values do not match the filter, in order.
+    async fn find_unmatched(&self, events: &[(PartitionId, WatchEvent)]) -> Result<Vec<usize>, ApiError> {
+        let mut unmatched = Vec::new();
+        let Some(filter) = &self.filter else { return Ok(unmatched) };
+        for (number, (_, event)) in events.iter().enumerate() {
+            if let Some(value) = &event.value
+                && !filter
+                    .matches(self.api.account(), event.item.as_ref().unwrap_or(&event.name), value)
+                    .await?
+            {
+                unmatched.push(number);
+            }
+        }
+        Ok(unmatched)
+    }
+}
+
+fn events_bytes(events: &[(PartitionId, WatchEvent)]) -> usize {
+    events.iter().map(|(_, event)| size_of::<DeliveredEvent>() + event.size_bytes()).sum()
+}
+
+/// Removes the values of the `unmatched` events, or the events themselves if they belong to a listing.
+fn deliver(events: Vec<(PartitionId, WatchEvent)>, unmatched: &[usize]) -> Vec<DeliveredEvent> {
+    let mut delivered = Vec::with_capacity(events.len());
+    for (number, (partition, mut event)) in events.into_iter().enumerate() {
+        let is_unmatched = unmatched.binary_search(&number).is_ok();
+        if is_unmatched && event.kind == EventKind::Listed {
+            continue;
+        } else if is_unmatched {
+            (event.value, event.ttl_ms) = (None, None);
+        }
+        delivered.push(DeliveredEvent { partition, event, is_unmatched });
+    }
+    delivered
 }

@@ -83,6 +83,10 @@ pub(super) fn unfit_position(error: TokenError) -> ApiError {
                 .to_owned(),
             "pass the last position of the same watch, or discard the copy and start with the current values",
         ),
+        TokenError::OfWholeTransactions => (
+            "it is from a watch of whole transactions".to_owned(),
+            "ask for whole transactions again, or discard the copy and start with the current values",
+        ),
         TokenError::MixedRings => ("the positions are from different rings".to_owned(), shares),
         TokenError::Missing(partition) => {
             (format!("no position covers partition {partition} of the share"), shares)
@@ -100,6 +104,31 @@ pub(super) fn unfit_share(part: u32, parts: u32, partitions: u32) -> ApiError {
         format!("there is no share {part}/{parts}"),
         format!("shares are numbered from 1, and the ring's {partitions} partitions allow at most as many"),
         "for the second of eight consumers, ask for the share 2/8",
+    )
+    .into()
+}
+
+pub(super) fn unfit_for_whole_transactions(scope: Scope) -> ApiError {
+    let (cause, fix) = match scope {
+        Scope::Collections => (
+            "it follows collections, whose revisions are always whole",
+            "omit the option, or follow plain keys",
+        ),
+        Scope::Keys => (
+            "it follows only a share of the partitions, and a transaction can have keys in all of them",
+            "use one consumer without a share",
+        ),
+    };
+    Diagnostic::new(errors::REQUEST_MALFORMED, "the watch cannot deliver whole transactions", cause, fix)
+        .into()
+}
+
+pub(super) fn whole_transactions_unavailable() -> ApiError {
+    Diagnostic::new(
+        errors::UPGRADE_UNFINISHED,
+        "the ring cannot deliver whole transactions yet",
+        "its upgrade is not finished",
+        "upgrade every node, then run 'kvnode upgrade finish --endpoint HOST:PORT'",
     )
     .into()
 }

@@ -333,6 +333,14 @@ pub const METRICS: &[Metric] = &[
         "Watches of every change that have ended because they had missed changes",
     ),
     gauge("kvnode_watch_lag_seconds", "The highest lag of an open watch of every change at this node"),
+    gauge(
+        "kvnode_watches_inconsistent",
+        "Open watches of whole transactions at this node whose last batch was not consistent",
+    ),
+    gauge(
+        "kvnode_watch_buffer_bytes",
+        "Memory in which watches of whole transactions keep the events that wait",
+    ),
     metric(
         Gauge,
         "kvnode_history_rules",

@@ -531,6 +531,7 @@ class Client(KeySpace):
         position: str | Sequence[str] | None = None,
         share: tuple[int, int] | None = None,
         limit: int = 1000,
+        whole_transactions: bool = False,
     ) -> ChangeWatch:
         """Returns every change of the plain keys with a prefix exactly once, in batches. It needs `keep_history`.
 
@@ -545,6 +546,9 @@ class Client(KeySpace):
                 consumers, and give each new one the list of all their positions.
             share: (2, 8) follows only the second of eight parts of the keys or collections.
             limit: The most changes in a batch, up to 10,000. Only the revision or transaction that reaches it stays whole.
+            whole_transactions: Whether to deliver whole transactions, in an order in which they could have run. Each
+                batch then says whether a copy `is_consistent`, and the watch waits for an unavailable partition that it
+                needs. It is not allowed with `collections` or `share`.
         """
         return run_opening(ChangeWatch, self._inner.watch_changes(
             prefix,
@@ -555,6 +559,7 @@ class Client(KeySpace):
             position=position,
             share=share,
             limit=limit,
+            whole_transactions=whole_transactions,
         ))
 
     def transaction(self, body: Callable[[PlainTransaction], T], *, timeout: float = 30, holding: Guards = None) -> T:

@@ -69,3 +69,35 @@ fn a_salvage_and_a_restore_end_the_watches() {
         &["lost History(Restore)", "lost OtherRing"],
     );
 }
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_marked_copy_has_whole_transactions_with_and_without_joint_entries() {
+    let expected = ["marked batches", "unmarked batches"];
+    for replicas in [3, 5] {
+        consume_with(4..5, (Profile::Crash, Scenario::Transactions, Storage::Memory), replicas, &expected);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_marked_copy_has_whole_transactions_through_moves_resumes_trims_and_an_upgrade() {
+    let expected = ["marked batches", "partial batches", "resumed ahead", "lost History(RuleStart)"];
+    consume(1..31, Profile::Churn, Scenario::Transactions, Storage::Memory, &expected);
+    for replicas in [3, 5] {
+        for storage in [Storage::Durable, Storage::Upgrade] {
+            consume_with(
+                2..5,
+                (Profile::Crash, Scenario::Transactions, storage),
+                replicas,
+                &["marked batches"],
+            );
+        }
+        consume_with(
+            1..11,
+            (Profile::Messages, Scenario::Commits, Storage::Memory),
+            replicas,
+            &["marked batches"],
+        );
+    }
+}
