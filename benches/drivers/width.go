@@ -2,7 +2,9 @@
 package main
 
 import (
+	"bytes"
 	"context"
+	"encoding/base64"
 	"fmt"
 	"log"
 	"os"
@@ -12,8 +14,36 @@ import (
 	"kvnode"
 )
 
+func catchUp(ctx context.Context, kv *kvnode.Client, token string, changes int) (events int, err error) {
+	position, err := base64.StdEncoding.DecodeString(token)
+	if err != nil {
+		return 0, err
+	}
+	watch, err := kv.WatchChanges(ctx, kvnode.ChangeQuery{Prefix: "changed/", Positions: [][]byte{position}, WholeTransactions: true})
+	if err != nil {
+		return 0, err
+	}
+	defer watch.Close()
+	for events < changes && err == nil {
+		var batch kvnode.Changes
+		batch, err = watch.Next()
+		events += len(batch.Events)
+	}
+	return events, err
+}
+
 func call(ctx context.Context, kv *kvnode.Client, operation, key string, items int) (any, error) {
-	query := kvnode.Query{Prefix: key}
+	query := kvnode.Query{Prefix: key, Reverse: operation == "ListReversed"}
+	switch operation {
+	case "ListBetween":
+		query.After, query.Before = key+"000000", fmt.Sprintf("%s%06d", key, items+1)
+	case "Folders", "Usage":
+		query.Delimiter = "/"
+	case "CountMatches":
+		query.Where = "name != null"
+	case "OrderBy":
+		query.OrderBy = "n"
+	}
 	switch operation {
 	case "Get":
 		var document []any
@@ -26,14 +56,14 @@ func call(ctx context.Context, kv *kvnode.Client, operation, key string, items i
 		}
 		_, err := kv.Put(ctx, key, document)
 		return items, err
-	case "List":
+	case "List", "ListReversed", "ListBetween":
 		listed := 0
 		err := kv.List(ctx, query, func(kvnode.Entry) error { listed++; return nil })
 		return listed, err
-	case "Page":
+	case "Page", "Folders", "OrderBy":
 		page, err := kv.Page(ctx, query, kvnode.Paging{Limit: uint32(items)})
-		return len(page.Entries), err
-	case "Count":
+		return len(page.Entries) + len(page.Folders), err
+	case "Count", "CountMatches":
 		return kv.Count(ctx, query)
 	case "ReadMany":
 		targets := map[string]any{}
@@ -67,6 +97,44 @@ func call(ctx context.Context, kv *kvnode.Client, operation, key string, items i
 		return items, err
 	case "DeletePrefix":
 		return kv.DeletePrefix(ctx, key)
+	case "Usage":
+		usage, err := kv.Usage(ctx, query)
+		return len(usage.Folders), err
+	case "Ttl":
+		if ttl, err := kv.TTL(ctx, key); ttl == 0 {
+			return 0, err
+		}
+		return items, nil
+	case "GetBytes":
+		var value []byte
+		err := kv.Get(ctx, key, &value)
+		return len(value) / 1000, err
+	case "PutBytes":
+		_, err := kv.Put(ctx, key, bytes.Repeat([]byte("v"), items*1000))
+		return items, err
+	case "ListAndWrite", "CountAndWrite":
+		var found any
+		err := kv.Transact(ctx, func(tx *kvnode.Tx) (err error) {
+			if operation == "CountAndWrite" {
+				found, err = tx.Count(key)
+			} else {
+				var entries []kvnode.Entry
+				entries, err = tx.ListRange(kvnode.Query{Prefix: key, KeysOnly: true}, 0)
+				found = len(entries)
+			}
+			tx.Put("summary", strings.Repeat("v", 110))
+			return err
+		})
+		return found, err
+	case "Increment":
+		return items, kv.Transact(ctx, func(tx *kvnode.Tx) error {
+			for i := 0; i < items; i++ {
+				tx.Add(fmt.Sprintf("%s%06d", key, i), 1)
+			}
+			return nil
+		})
+	case "WatchWhole":
+		return catchUp(ctx, kv, key, items)
 	}
 	return 0, nil
 }

@@ -9,7 +9,7 @@ mod etcd;
 mod http;
 mod leases;
 mod locks;
-mod meter;
+pub(super) mod meter;
 mod programs;
 mod recovery;
 mod rings;
@@ -46,6 +46,9 @@ pub(crate) struct Settings {
     /// Only the operations whose names contain one of these texts, separated by commas
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// Only the features that this release has added
+    #[arg(long)]
+    new: bool,
     /// Only these interfaces, separated by commas
     #[arg(long, value_delimiter = ',')]
     through: Vec<Interface>,
@@ -68,7 +71,9 @@ impl Settings {
     /// The selected interfaces of a row, each with its peer.
     fn pairs(&self, row: &Row) -> Vec<[Interface; 2]> {
         let is_named = self.only.is_empty() || self.only.iter().any(|part| row.name.contains(part.as_str()));
-        let is_chosen = |via: &Interface| is_named && (self.through.is_empty() || self.through.contains(via));
+        let is_wanted = is_named && (!self.new || row.stage == Stage::New);
+        let is_chosen =
+            |via: &Interface| is_wanted && (self.through.is_empty() || self.through.contains(via));
         row.interfaces.iter().copied().filter(is_chosen).map(|via| [via, via.peer(row.operation)]).collect()
     }
 }
@@ -168,22 +173,22 @@ fn print_header() {
     );
 }
 
-fn print_shared(settings: &Settings, runtime: &Runtime) -> Res<usize> {
-    let rows = ROWS.iter().filter(|row| row.stage == Stage::Shared);
+fn print_shared(settings: &Settings, stage: Stage, runtime: &Runtime) -> Res<usize> {
+    let rows = ROWS.iter().filter(|row| row.stage == stage);
     let used: Vec<Interface> = rows.flat_map(|row| settings.pairs(row)).flatten().collect();
     if used.is_empty() {
         return Ok(0);
     }
     let processes = clusters::Processes::start(&used)?;
     let mut clusters = runtime.block_on(Clusters::load(&processes, &used, settings.keys()))?;
-    Ok(print_stage(settings, Stage::Shared, &mut |row, via, call, round| {
+    Ok(print_stage(settings, stage, &mut |row, via, call, round| {
         runtime.block_on(clusters.measure(via, call, round, row.is_of_client))
     }))
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let has_rows = ROWS.iter().any(|row| !settings.pairs(row).is_empty());
-    ensure(has_rows, || "no row matches --only and --through".to_owned())?;
+    ensure(has_rows, || "no row matches --only, --new and --through".to_owned())?;
     if let Some(folder) = &settings.profile {
         std::fs::create_dir_all(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
     }
@@ -191,7 +196,8 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     installed_etcd::find()?;
     print_header();
     let runtime = runtime()?;
-    let mut failed = print_shared(settings, &runtime)?;
+    let mut failed = print_shared(settings, Stage::Shared, &runtime)?;
+    failed += print_shared(settings, Stage::New, &runtime)?;
 
     let mut recovery = Recovery::default();
     failed += print_stage(settings, Stage::Recovery, &mut |_, via, call, round| {

@@ -3,7 +3,9 @@
 use super::locks::LockQueue;
 use super::meter::{IDLE_TIME, Meter, Round};
 use super::programs::{self, Driver};
-use super::rows::{COLLECTION, CONSUL_KEYS, Call, INDEXED, Interface, LOADED, Operation};
+use super::rows::{
+    self, CHANGED_TOGETHER, COLLECTION, CONSUL_KEYS, Call, INDEXED, Interface, LOADED, MARK, Operation,
+};
 use super::watchers::Watchers;
 use super::{etcd, http, leases, rust};
 use benches::closed_loop::Servers;
@@ -18,6 +20,7 @@ use harness::{Etcd, Res, Ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 use tonic::transport::Channel;
 
@@ -72,6 +75,8 @@ pub(super) struct Clusters {
     connections: Vec<Connection>,
     /// The lock of the current measurement.
     lock: Option<LockQueue>,
+    /// The prefixes that each loader has filled for a row, with the position of a watch before their writes.
+    provided: BTreeMap<(Interface, String), String>,
 }
 
 impl Clusters {
@@ -91,6 +96,7 @@ impl Clusters {
             drivers: BTreeMap::new(),
             connections: Vec::new(),
             lock: None,
+            provided: BTreeMap::new(),
         };
         for via in [Interface::Python, Interface::Go].into_iter().filter(|via| used.contains(via)) {
             clusters.drivers.insert(via, Driver::start(via, &ring.endpoints().join(",")));
@@ -134,7 +140,7 @@ impl Clusters {
     /// Servers close HTTP connections that are idle for long.
     async fn reconnect(&mut self, via: Interface) -> Res<()> {
         self.connections.clear();
-        if matches!(via, Interface::JsonRpc | Interface::ConsulApi | Interface::Consul) {
+        if matches!(via, Interface::Json | Interface::JsonRpc | Interface::ConsulApi | Interface::Consul) {
             for addr in self.servers(via).addrs.clone() {
                 self.connections.push(Connection::open(addr, None).await?);
             }
@@ -151,6 +157,35 @@ impl Clusters {
         } else {
             http::fill(&mut self.connections[0], prefix, keys).await
         }
+    }
+
+    /// Writes the keys that all rounds of a row read, unless they exist.
+    async fn provide(&mut self, via: Interface, call: &Call) -> Res<()> {
+        let (prefix, mut position) = (call.key(0), String::new());
+        if self.provided.contains_key(&(via, prefix.clone())) {
+            return Ok(());
+        }
+        if matches!(call.operation, Operation::Folders | Operation::Usage) {
+            for number in 0..call.items {
+                self.fill(via, &format!("{prefix}{MARK}{number}/"), call.items).await?;
+            }
+        } else if call.operation == Operation::WatchWhole {
+            position = if via == Interface::Etcd {
+                etcd::position(&self.etcd.channels[0]).await.map_err(|e| e.to_string())?
+            } else {
+                rust::position(&self.client).await.map_err(|e| e.to_string())?
+            };
+            let (write, mut changes) = (Call::new(Operation::WriteMany, CHANGED_TOGETHER), 0);
+            while changes < call.items {
+                changes += self.call_at(via, &write, &rows::key(&prefix, changes), 0).await?;
+            }
+        } else if call.operation == Operation::ExportCollections && via == Interface::Rust {
+            rust::fill_collections(&self.client, &prefix, call.items).await.map_err(|e| e.to_string())?;
+        } else {
+            self.fill(via, &prefix, call.items).await?;
+        }
+        self.provided.insert((via, prefix), position);
+        Ok(())
     }
 
     /// The CPU time of the servers, or else of the command, for one call in ms.
@@ -195,15 +230,27 @@ impl Clusters {
     async fn prepare(&mut self, via: Interface, call: &Call, runs: u32) -> Res<Watchers> {
         ensure(!self.servers(via).addrs.is_empty(), || format!("{} has not started", via.name()))?;
         self.reconnect(via).await?;
-        if call.operation == Operation::Get {
+        if matches!(call.operation, Operation::Get | Operation::GetBytes | Operation::Ttl) {
             let writer = if via == Interface::Collection { via } else { via.loader() };
-            self.call(writer, &Call::new(Operation::Put, call.items), 0).await?;
+            let put =
+                if call.operation == Operation::GetBytes { Operation::PutBytes } else { Operation::Put };
+            self.call(writer, &Call::new(put, call.items), 0).await?;
+            if call.operation == Operation::Ttl && writer != Interface::Etcd {
+                rust::set_ttl(&self.client, via, &call.key(0)).await.map_err(|e| e.to_string())?;
+            }
         } else if call.operation == Operation::DeletePrefix {
             for run in 0..runs {
                 self.fill(via.loader(), &call.key(run), call.items).await?;
             }
-        } else if call.operation == Operation::Export {
-            self.fill(via.loader(), &call.key(0), call.items).await?;
+        } else if matches!(
+            call.operation,
+            Operation::Export
+                | Operation::ExportCollections
+                | Operation::Folders
+                | Operation::Usage
+                | Operation::WatchWhole
+        ) {
+            self.provide(via.loader(), call).await?;
         } else if matches!(call.operation, Operation::ListLeases | Operation::Renew) {
             leases::provide(&self.servers(via).channels[0], call.items).await?;
         } else if call.operation == Operation::Handover {
@@ -223,7 +270,14 @@ impl Clusters {
 
     /// Makes one call. Returns how many items its response has shown. Clients without routing ask each server in turn.
     async fn call(&mut self, via: Interface, call: &Call, run: u32) -> Res<usize> {
-        let (key, server) = (call.key(run), usize::try_from(run % 3).unwrap_or(0));
+        let mut key = call.key(run);
+        if call.operation == Operation::WatchWhole {
+            key = self.provided[&(via.loader(), key)].clone();
+        }
+        self.call_at(via, call, &key, usize::try_from(run % 3).unwrap_or(0)).await
+    }
+
+    async fn call_at(&mut self, via: Interface, call: &Call, key: &str, server: usize) -> Res<usize> {
         if let Some(lock) = &mut self.lock {
             return lock.hand_over().await.map(|()| call.items);
         }
@@ -237,26 +291,33 @@ impl Clusters {
             Interface::EtcdApi | Interface::Etcd if call.operation == Operation::Grant => {
                 leases::grant(&self.servers(via).channels[server], &vec![0; call.items]).await
             }
+            Interface::EtcdApi if call.operation == Operation::RangeStream => {
+                etcd::range_stream(&self.ring.channels[server], key).await.map_err(|e| e.to_string())
+            }
+            Interface::Json if call.operation == Operation::WatchWhole => {
+                block_in_place(|| http::watch_whole(self.ring.addrs[server], call, key))
+            }
+            Interface::Json => http::call_json(&mut self.connections[server], call, key).await,
             Interface::Rust
             | Interface::Reversed
             | Interface::Collection
             | Interface::LargeRing
             | Interface::SmallRing => {
-                rust::call(&self.client, via, call, &key).await.map_err(|e| e.to_string())
+                rust::call(&self.client, via, call, key).await.map_err(|e| e.to_string())
             }
             Interface::EtcdApi | Interface::Etcd => {
-                etcd::call(&self.servers(via).channels[server], call, &key).await.map_err(|e| e.to_string())
+                etcd::call(&self.servers(via).channels[server], call, key).await.map_err(|e| e.to_string())
             }
-            Interface::JsonRpc => http::call_json_rpc(&mut self.connections[server], call, &key).await,
+            Interface::JsonRpc => http::call_json_rpc(&mut self.connections[server], call, key).await,
             Interface::ConsulApi | Interface::Consul => {
-                http::call_consul(&mut self.connections[server], call, &key).await
+                http::call_consul(&mut self.connections[server], call, key).await
             }
             Interface::CommandLine | Interface::Etcdctl => {
-                programs::run(via, self.servers(via).addrs[server], call, &key)
+                programs::run(via, self.servers(via).addrs[server], call, key)
             }
             Interface::Python | Interface::Go => {
                 let driver = self.drivers.get_mut(&via).ok_or("it has no driver")?;
-                driver.as_mut().map_err(|reason| reason.clone())?.call(call, &key)
+                driver.as_mut().map_err(|reason| reason.clone())?.call(call, key)
             }
         }
     }

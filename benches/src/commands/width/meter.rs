@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-pub(super) const IDLE_TIME: Duration = Duration::from_secs(3);
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(3);
 /// The time for the work that servers do after they have answered.
 const SETTLING: Duration = Duration::from_millis(120);
 /// A round starts once the servers use less than this in [`SETTLING`], or after so many of those.
@@ -20,17 +20,17 @@ const PERF_START_TIME: Duration = Duration::from_secs(1);
 const PERF_ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 /// The calls of one interface with one input.
-pub(super) struct Round {
-    pub(super) runs: u32,
+pub(crate) struct Round {
+    pub(crate) runs: u32,
     /// The file for a profile of the servers.
-    pub(super) profile: Option<PathBuf>,
+    pub(crate) profile: Option<PathBuf>,
 }
 
 /// A run of `perf record`. Dropping it completes the file.
-pub(super) struct Profiler(Daemon);
+pub(crate) struct Profiler(Daemon);
 
 impl Profiler {
-    pub(super) fn start(file: &Path, pids: &[u32]) -> Res<Profiler> {
+    pub(crate) fn start(file: &Path, pids: &[u32]) -> Res<Profiler> {
         let (pids, mut command) = (Vec::from_iter(pids.iter().map(u32::to_string)), Command::new("perf"));
         command.args(["record", "-F", "2000", "-o"]).arg(file).args(["-p", &pids.join(",")]);
         let mut perf = Daemon::start("perf", &mut command)?;
@@ -51,21 +51,21 @@ impl Drop for Profiler {
 
 /// The servers of one system.
 #[derive(Clone, Default)]
-pub(super) struct Meter {
+pub(crate) struct Meter {
     pids: Vec<u32>,
     /// The share of a core that they use without any calls.
     idle_share: f64,
 }
 
 /// The start of a round.
-pub(super) struct Reading {
+pub(crate) struct Reading {
     times: ThreadTimes,
     began: Instant,
     _profiler: Option<Profiler>,
 }
 
 impl Meter {
-    pub(super) fn new(pids: Vec<u32>) -> Meter {
+    pub(crate) fn new(pids: Vec<u32>) -> Meter {
         Meter { pids, idle_share: 0.0 }
     }
 
@@ -80,7 +80,7 @@ impl Meter {
     }
 
     /// Call it once, while the servers have no calls.
-    pub(super) async fn measure_idle_use(&mut self) -> Res<()> {
+    pub(crate) async fn measure_idle_use(&mut self) -> Res<()> {
         let start = self.read(None)?;
         sleep(IDLE_TIME).await;
         self.idle_share = self.busy_ms_since(&start)? / 1e3 / start.began.elapsed().as_secs_f64();
@@ -88,7 +88,7 @@ impl Meter {
     }
 
     /// Waits until the servers have finished the preparation of a round.
-    pub(super) async fn start(&self, round: &Round) -> Res<Reading> {
+    pub(crate) async fn start(&self, round: &Round) -> Res<Reading> {
         for _ in 0..SETTLINGS_MAX {
             let start = self.read(None)?;
             sleep(SETTLING).await;
@@ -100,7 +100,7 @@ impl Meter {
     }
 
     /// The CPU time for one call of the round, in ms.
-    pub(super) async fn finish(&self, start: Reading, round: &Round) -> Res<f64> {
+    pub(crate) async fn finish(&self, start: Reading, round: &Round) -> Res<f64> {
         sleep(SETTLING).await;
         Ok(self.busy_ms_since(&start)? / f64::from(round.runs))
     }

@@ -1,7 +1,7 @@
 //! The operations through other programs: the two command lines, and the drivers of the Python and Go clients.
 
 use super::leases::LEASE_MARK;
-use super::rows::{self, COLLECTION, Call, Interface, MARK, Operation};
+use super::rows::{self, CHANGED, COLLECTION, Call, HAS_NAME, Interface, MARK, Operation};
 use benches::driver::{self, build_go};
 use harness::Res;
 use harness::binary::{scratch, workspace};
@@ -16,25 +16,25 @@ fn record(key: String) -> String {
     format!("{}\n", serde_json::json!({ "key": key, "value": "v".repeat(110) }))
 }
 
-/// Runs `kvnode` or `etcdctl`.
-pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) -> Res<usize> {
-    let items = call.items;
+/// The arguments of each program, its input, and a text that its output has once for each item.
+type Usage = (&'static str, &'static str, String, Option<&'static str>);
+
+fn usage(via: Interface, call: &Call, key: &str) -> Option<Usage> {
+    let (items, is_own) = (call.items, via == Interface::CommandLine);
+    let reading = |own, other| (own, other, String::new(), Some(MARK));
+    // etcdctl prints all keys of a folder.
+    let folders = |own, other| (own, other, String::new(), Some(if is_own { MARK } else { "/000000" }));
     let lines = |line: fn(String) -> String| (0..items).map(|n| line(rows::key(key, n))).collect::<String>();
-    // The arguments of each program, its input, and a text that its output has once for each item.
-    let (own, other, input, mark) = match call.operation {
-        Operation::Get => ("get KEY", "get KEY", String::new(), Some(MARK)),
+    Some(match call.operation {
+        Operation::Get | Operation::GetBytes => reading("get KEY", "get KEY"),
         Operation::Put => ("put KEY --json", "put KEY", call.text.clone(), None),
-        Operation::List => ("get KEY --prefix", "get KEY --prefix", String::new(), Some(MARK)),
-        Operation::StaleList => {
-            ("get KEY --prefix --stale", "get KEY --prefix --consistency s", String::new(), Some(MARK))
-        }
-        Operation::Page => {
-            ("ls KEY --values --limit N", "get KEY --prefix --limit N", String::new(), Some(MARK))
-        }
+        Operation::List => reading("get KEY --prefix", "get KEY --prefix"),
+        Operation::StaleList => reading("get KEY --prefix --stale", "get KEY --prefix --consistency s"),
+        Operation::Page => reading("ls KEY --values --limit N", "get KEY --prefix --limit N"),
         Operation::Count => {
             ("ls KEY --count", "get KEY --prefix --count-only -w fields", String::new(), None)
         }
-        Operation::Export => ("export --prefix KEY", "get KEY --prefix", String::new(), Some(MARK)),
+        Operation::Export => reading("export --prefix KEY", "get KEY --prefix"),
         Operation::Import => ("import -", "", lines(record), None),
         Operation::ImportCollection => ("import - --collection COLLECTION", "", lines(record), None),
         Operation::ReadMany => ("txn --file -", "txn", lines(|key| format!("get {key}\n")), Some(MARK)),
@@ -45,7 +45,31 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
         Operation::ListLeases => {
             ("lease list --collection COLLECTION", "lease list", String::new(), Some(LEASE_MARK))
         }
+        Operation::ListReversed => reading("ls KEY --values --reverse", "get KEY --prefix --order DESCEND"),
+        Operation::ListBetween => {
+            reading("ls KEY --values --after AFTER --before BEFORE", "get FIRST BEFORE")
+        }
+        Operation::Folders => folders("ls KEY --delimiter /", "get KEY --prefix --keys-only"),
+        Operation::Usage => folders("usage KEY", "get KEY --prefix"),
+        Operation::CountMatches => {
+            ("find KEY --where FILTER --count", "get KEY --prefix", String::new(), None)
+        }
+        Operation::OrderBy => {
+            reading("find KEY --values --order-by n --limit N", "get KEY --prefix --sort-by VALUE --limit N")
+        }
+        Operation::Ttl => ("ttl KEY", "get KEY --keys-only", String::new(), None),
+        Operation::PutBytes => ("put KEY", "put KEY", call.text.clone(), None),
+        Operation::ExportCollections => reading("export --collections KEY", "get KEY --prefix"),
+        Operation::Increment if is_own => ("txn --file -", "", lines(|key| format!("incr {key}\n")), None),
+        Operation::Increment => ("", "txn", lines(|key| format!("put {key} 1\n")), None),
+        Operation::WatchWhole => {
+            reading("watch CHANGED --every-change --whole-transactions --position KEY --events N", "")
+        }
         Operation::Find
+        | Operation::CheckedCommit
+        | Operation::RangeStream
+        | Operation::ListAndWrite
+        | Operation::CountAndWrite
         | Operation::Event
         | Operation::UnwatchedPut
         | Operation::Catalog(_)
@@ -56,10 +80,14 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
         | Operation::Renew
         | Operation::Backup
         | Operation::Restart
-        | Operation::Restore => {
-            return Ok(0);
-        }
-    };
+        | Operation::Restore => return None,
+    })
+}
+
+/// Runs `kvnode` or `etcdctl`.
+pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) -> Res<usize> {
+    let (own, other, input, mark) = usage(via, call, key).ok_or("it has no command")?;
+    let (items, [after, before]) = (call.items, call.bounds());
     let (mut command, arguments, input) = if via == Interface::CommandLine {
         (bare_command()?, format!("{own} --endpoint {server}"), input)
     } else {
@@ -70,6 +98,11 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
     command.args(arguments.split(' ').map(|word| match word {
         "KEY" => key.to_owned(),
         "N" => items.to_string(),
+        "AFTER" => after.clone(),
+        "FIRST" => rows::key(key, 1),
+        "BEFORE" => before.clone(),
+        "FILTER" => HAS_NAME.to_owned(),
+        "CHANGED" => CHANGED.to_owned(),
         "COLLECTION" => COLLECTION.to_owned(),
         _ => word.to_owned(),
     }));
@@ -78,6 +111,9 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
         .and_then(|()| File::open(&path))
         .map_err(|e| format!("{}: {e}", path.display()))?;
     let printed = output(command.stdin(file))?;
+    if arguments.contains("--count") && via == Interface::CommandLine {
+        return printed.trim().parse().map_err(|_| format!("it has printed {printed:?}"));
+    }
     Ok(mark.map_or(items, |mark| printed.matches(mark).count()))
 }
 
