@@ -18,6 +18,7 @@ mod commands {
     pub(crate) mod network;
     pub(crate) mod order_and_usage;
     pub(crate) mod peers;
+    pub(crate) mod plain_keys;
     pub(crate) mod regressions;
     pub(crate) mod ring_sizes;
     pub(crate) mod scale;
@@ -34,7 +35,7 @@ mod commands {
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
-    history_writes, memory, network, order_and_usage, peers, regressions, ring_sizes, scale,
+    history_writes, memory, network, order_and_usage, peers, plain_keys, regressions, ring_sizes, scale,
     scheduled_backup, size, standby, threads, transactions, watches, width,
 };
 use std::process::ExitCode;
@@ -78,6 +79,8 @@ enum Command {
     Watches(watches::Settings),
     /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
     Transactions(transactions::Settings),
+    /// What it costs to count plain keys in a transaction, and to watch whole transactions
+    PlainKeys(plain_keys::Settings),
     /// The busiest thread, larger rings, large writes, memory and the loss of a node, compared with another build
     Regressions(regressions::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
@@ -116,6 +119,7 @@ fn main() -> ExitCode {
         Command::OrderAndUsage(settings) => order_and_usage::run(&settings),
         Command::HistoryWrites(settings) => history_writes::run(&settings),
         Command::Transactions(settings) => transactions::run(&settings),
+        Command::PlainKeys(settings) => plain_keys::run(&settings),
         Command::Watches(settings) => watches::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
         Command::Regressions(settings) => regressions::run(&settings),

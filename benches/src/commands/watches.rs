@@ -53,7 +53,7 @@ fn text(e: impl Display) -> String {
 }
 
 /// Waits for this many events.
-async fn receive(watch: &mut ChangeWatch, mut events: usize) -> Res<()> {
+pub(super) async fn receive(watch: &mut ChangeWatch, mut events: usize) -> Res<()> {
     while events > 0 {
         events = events.saturating_sub(watch.next().await.map_err(text)?.events.len());
     }
@@ -61,7 +61,7 @@ async fn receive(watch: &mut ChangeWatch, mut events: usize) -> Res<()> {
 }
 
 /// The median time of some steps in ms.
-async fn delay_ms(writes: u32, mut step: impl AsyncFnMut(u32) -> Res<()>) -> Res<f64> {
+pub(super) async fn delay_ms(writes: u32, mut step: impl AsyncFnMut(u32) -> Res<()>) -> Res<f64> {
     let mut times = Vec::new();
     for number in 0..writes {
         let began = Instant::now();
@@ -107,7 +107,7 @@ async fn etcd_delay_ms(addrs: &[SocketAddr], writes: u32) -> Res<f64> {
 }
 
 /// Makes a call for each number, many at a time.
-async fn in_parallel<F>(kv: &Client, count: u32, call: fn(Client, u32) -> F) -> Res<()>
+pub(super) async fn in_parallel<F>(kv: &Client, count: u32, call: fn(Client, u32) -> F) -> Res<()>
 where
     F: Future<Output = Res<()>> + Send + 'static,
 {
@@ -210,7 +210,7 @@ async fn cost_beside_collections(ring: &Ring, kv: &Client, writes: u32, prefix: 
 }
 
 /// Prints the medians of two figures that were measured in turns, and their ratio.
-async fn row(what: &str, rounds: u32, mut measure: impl AsyncFnMut() -> Res<[f64; 2]>) -> Res<()> {
+pub(super) async fn row(what: &str, rounds: u32, mut measure: impl AsyncFnMut() -> Res<[f64; 2]>) -> Res<()> {
     let mut all = Vec::new();
     for _ in 0..rounds {
         all.push(measure().await?);
