@@ -1,4 +1,4 @@
-//! Writes plain keys in one call, each on the condition that it has not changed.
+//! Writes or deletes plain keys in one call, each on the condition that it has not changed.
 
 use client::{Client, Condition, Error, Operation, Value};
 use std::time::Duration;
@@ -16,11 +16,16 @@ pub(crate) fn put(key: &str, value: &Value, replaces: u64, ttl: Option<Duration>
     }
 }
 
+/// The deletion of a key that has this version.
+pub(crate) fn delete(key: &[u8], version: u64) -> Operation {
+    Operation::delete(&String::from_utf8_lossy(key), Condition::Version(version))
+}
+
 /// The new version of each key. The outer error means that the call has failed as a whole.
-pub(crate) async fn write(client: &Client, puts: &[Operation]) -> Result<Vec<Result<u64, Error>>, Error> {
-    if puts.is_empty() {
+pub(crate) async fn write(client: &Client, writes: &[Operation]) -> Result<Vec<Result<u64, Error>>, Error> {
+    if writes.is_empty() {
         return Ok(Vec::new());
     }
-    let answers = client.batch(puts).await?;
+    let answers = client.batch(writes).await?;
     Ok(answers.into_iter().map(|answer| answer.map(|answer| answer.version)).collect())
 }

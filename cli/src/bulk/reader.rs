@@ -9,6 +9,7 @@ use client::{Client, Error, Page, Range, Span, Value};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::etcd::mvccpb::KeyValue;
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use store::collection::{KeyRange, RangeEnd};
 use tonic::Code;
@@ -52,6 +53,15 @@ impl Item {
     pub(crate) fn size_bytes(&self) -> usize {
         self.key.len() + self.value.as_bytes().len()
     }
+}
+
+/// A key as each of two sides has it.
+pub(crate) type Sides<T> = (Option<T>, Option<T>);
+
+/// Takes the lowest key from two sorted pages. A page may be empty only if its side has no more keys.
+pub(crate) fn take_lowest<T>(a: &mut VecDeque<T>, b: &mut VecDeque<T>, key: fn(&T) -> &[u8]) -> Sides<T> {
+    let order = a.front().zip(b.front()).map_or(Ordering::Equal, |(a, b)| key(a).cmp(key(b)));
+    (a.pop_front_if(|_| order.is_le()), b.pop_front_if(|_| order.is_ge()))
 }
 
 /// A cursor over a collection. Unless it has a revision, each page shows the collection as it is when that page is read.
@@ -113,6 +123,13 @@ impl<'a> Reader<'a> {
     /// The item that [`Reader::peek`] has shown.
     pub(crate) fn take(&mut self) -> Option<Item> {
         self.page.pop_front()
+    }
+
+    /// Takes the lowest key that is left in this reader or the other.
+    pub(crate) async fn next_beside(&mut self, other: &mut Reader<'_>) -> Result<Sides<Item>, Diagnostic> {
+        self.peek().await?;
+        other.peek().await?;
+        Ok(take_lowest(&mut self.page, &mut other.page, |item| &item.key[..]))
     }
 
     fn accept(&mut self, items: Vec<Item>, is_more: bool) {

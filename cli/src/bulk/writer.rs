@@ -3,7 +3,7 @@
 use super::reader::{Item, not_served_to_etcd};
 use crate::client_error::diagnose;
 use client::v1::RevokeRequest;
-use client::{Client, Compare, Data, Edit, Error, Span};
+use client::{Client, Compare, Data, Edit, Error, Span, Value};
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::request_op::Request;
@@ -23,6 +23,13 @@ pub(crate) struct Write {
     pub(crate) expected: u64,
     /// The TTL that the key gets instead of the item's lease.
     pub(crate) ttl: Option<Duration>,
+}
+
+impl Write {
+    pub(crate) fn deletion(key: &[u8], expected: u64) -> Write {
+        let item = Item { key: key.to_vec(), value: Value::string(""), lease: 0, created: 0, changed: 0 };
+        Write { item, is_delete: true, expected, ttl: None }
+    }
 }
 
 /// Writes to one collection.

@@ -16,7 +16,6 @@ use crate::client_error::diagnose;
 use client::Client;
 use client::v1::{CollectionSummary, ListResponse};
 use errors::Diagnostic;
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::CollectionQuota;
 
@@ -189,17 +188,9 @@ impl CollectionCopier {
         let (mut source, mut destination) = (Reader::new(&self.from, name), Reader::new(&self.to, name));
         let mut writer = Writer::new(&self.to, name);
         let (mut batch, mut bytes, mut leased, mut is_equal) = (Vec::<Write>::new(), 0, Vec::new(), true);
-        loop {
-            let order = match (source.peek().await?, destination.peek().await?) {
-                (None, None) => break,
-                (Some(a), Some(b)) => a.cmp(b),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-            };
-            let pair = (order.is_le().then(|| source.take()), order.is_ge().then(|| destination.take()));
-            let Some(write) = ledger.compare(pair.0.flatten(), pair.1.flatten(), self.overwrites) else {
-                continue;
-            };
+        while source.peek().await?.is_some() || destination.peek().await?.is_some() {
+            let (at_source, at_destination) = source.next_beside(&mut destination).await?;
+            let Some(write) = ledger.compare(at_source, at_destination, self.overwrites) else { continue };
             is_equal = false;
             if write.item.lease != 0 && !write.is_delete {
                 leased.push(write);

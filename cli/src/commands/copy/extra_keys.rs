@@ -14,10 +14,11 @@ use super::keys::KeyCopier;
 use super::leases;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::listing::Listing;
-use crate::bulk::reader::{Item, Reader};
+use crate::bulk::plain;
+use crate::bulk::reader::Reader;
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
-use client::{Client, Condition, Error, Operation, Value};
+use client::{Client, Error, Operation};
 use errors::{Diagnostic, key_text};
 use formats::lease_ids::ttl_of;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,15 +82,8 @@ async fn of_collection(copier: &KeyCopier, name: &str) -> Result<(Vec<Found>, Ve
     let mirrored = leases::ids(&copier.from, name).await.map_err(diagnose)?;
     let (mut source, mut destination) = (Reader::new(&copier.from, name), Reader::new(&copier.to, name));
     let (mut extra, mut held) = (Vec::new(), BTreeSet::new());
-    while destination.peek().await?.is_some()
-        && let Some(item) = destination.take()
-    {
-        while source.peek().await?.is_some_and(|key| key < item.key.as_slice()) {
-            source.take();
-        }
-        if source.peek().await? == Some(item.key.as_slice()) {
-            continue;
-        }
+    while destination.peek().await?.is_some() {
+        let (None, Some(item)) = source.next_beside(&mut destination).await? else { continue };
         if item.lease != 0 && !mirrored.contains(&item.lease) && ttl_of(LeaseId(item.lease)).is_none() {
             held.insert(owner(&item.key).to_vec());
         }
@@ -163,11 +157,9 @@ impl ExtraKeys {
 
 /// Returns the keys that may be left.
 async fn delete_plain(to: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> {
-    let delete = |(key, version): &Found| {
-        Operation::delete(&String::from_utf8_lossy(key), Condition::Version(*version))
-    };
+    let deletions: Vec<_> = keys.iter().map(|(key, version)| plain::delete(key, *version)).collect();
     let mut left = Vec::new();
-    for (found, result) in keys.iter().zip(to.batch(&Vec::from_iter(keys.iter().map(delete))).await?) {
+    for (found, result) in keys.iter().zip(plain::write(to, &deletions).await?) {
         match result {
             Ok(_) | Err(Error::NotFound(_) | Error::Conflict { version: 0, .. }) => {}
             Err(Error::Conflict { .. } | Error::Unknown(_)) => left.push(found.clone()),
@@ -179,10 +171,7 @@ async fn delete_plain(to: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> 
 
 /// Like [`delete_plain`], in a collection.
 async fn delete_items(to: &Client, name: &str, keys: &[Found]) -> Result<Vec<Found>, Diagnostic> {
-    let deletion = |(key, expected): &Found| {
-        let item = Item { key: key.clone(), value: Value::string(""), lease: 0, created: 0, changed: 0 };
-        Write { item, is_delete: true, expected: *expected, ttl: None }
-    };
+    let deletion = |(key, version): &Found| Write::deletion(key, *version);
     let (mut writer, mut left) = (Writer::new(to, name), Vec::new());
     if writer.apply(&Vec::from_iter(keys.iter().map(deletion))).await?.is_none() {
         // One key that has changed must not keep the others.

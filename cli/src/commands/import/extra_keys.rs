@@ -14,12 +14,12 @@ use super::live_ttls::LiveTtlsBuilder;
 use super::prefixes::Prefixes;
 use crate::bulk::lister::Lister;
 use crate::bulk::listing::Expiry;
-use crate::bulk::plain::{PAUSE, TRIES_MAX};
+use crate::bulk::plain::{self, PAUSE, TRIES_MAX};
 use crate::bulk::reader::{Item, Reader};
 use crate::bulk::writer::{Write, Writer};
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
-use client::{Client, Condition, Error, Operation, Value};
+use client::{Client, Error};
 use consul_keys::layout::Kind;
 use errors::{Diagnostic, key_text};
 use std::collections::VecDeque;
@@ -239,17 +239,13 @@ impl<'a> ExtraKeys<'a> {
         keys: Vec<LiveKey>,
         counts: &mut Counts,
     ) -> Result<Vec<LiveKey>, Diagnostic> {
-        let delete = |key: &LiveKey| {
-            Operation::delete(&String::from_utf8_lossy(&key.name), Condition::Version(key.version))
-        };
-        let results = match self.client.batch(&Vec::from_iter(keys.iter().map(delete))).await {
-            Ok(answers) => answers.into_iter().map(|answer| answer.map(drop)).collect(),
-            Err(e) => vec![Err(e); keys.len()],
-        };
+        let deletions: Vec<_> = keys.iter().map(|key| plain::delete(&key.name, key.version)).collect();
+        let results =
+            plain::write(self.client, &deletions).await.unwrap_or_else(|e| vec![Err(e); keys.len()]);
         let (mut unsure, mut failure) = (Vec::new(), None);
         for (key, result) in keys.into_iter().zip(results) {
             match result {
-                Ok(()) => counts.deleted += 1,
+                Ok(_) => counts.deleted += 1,
                 Err(
                     Error::Conflict { .. } | Error::NotFound(_) | Error::Unknown(_) | Error::Unavailable(_),
                 ) => unsure.push(key),
@@ -284,10 +280,7 @@ impl<'a> ExtraKeys<'a> {
         let name = Key::new(&key.name);
         let records = [(Kind::Value, key.version), (Kind::Meta, key.flags_version), (Kind::Lock, 0)];
         let count = if self.is_consul && is_valid_key(&key.name) { records.len() } else { 1 };
-        records.into_iter().take(count).map(move |(kind, expected)| {
-            let key = kind.of(&name).as_bytes().to_vec();
-            let item = Item { key, value: Value::string(""), lease: 0, created: 0, changed: 0 };
-            Write { item, is_delete: true, expected, ttl: None }
-        })
+        let records = records.into_iter().take(count);
+        records.map(move |(kind, version)| Write::deletion(kind.of(&name).as_bytes(), version))
     }
 }

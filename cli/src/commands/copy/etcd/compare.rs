@@ -3,10 +3,10 @@
 use super::connection::Connection;
 use super::diagnostics::key_text;
 use super::pager::Pager;
+use crate::bulk::reader::take_lowest;
 use errors::Diagnostic;
 use proto::etcd::etcdserverpb::RangeRequest;
 use proto::etcd::mvccpb::KeyValue;
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 /// The most keys in a page of etcd, which has no limit in bytes. With its default settings, they cannot exceed 96 MiB.
@@ -87,13 +87,9 @@ impl Comparison {
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Pair>, Diagnostic> {
-        let order = match (self.source.peek().await?, self.destination.peek().await?) {
-            (Some(a), Some(b)) => a.cmp(b),
-            (Some(_), None) => Ordering::Less,
-            (None, _) => Ordering::Greater,
-        };
-        let source = self.source.page.pop_front_if(|_| order.is_le());
-        Ok(match (source, self.destination.page.pop_front_if(|_| order.is_ge())) {
+        self.source.peek().await?;
+        self.destination.peek().await?;
+        Ok(match take_lowest(&mut self.source.page, &mut self.destination.page, |kv| &kv.key[..]) {
             (Some(a), Some(b)) if a.value == b.value && a.lease == b.lease => Some(Pair::Equal(a)),
             (Some(a), Some(_)) => Some(Pair::Different(a)),
             (Some(a), None) => Some(Pair::OnlyAtSource(a)),
