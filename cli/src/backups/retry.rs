@@ -1,5 +1,6 @@
-//! Repeats a backup, an export, or a step of a restore, through the loss of a node.
+//! Repeats a backup, an export, or a step of a restore or a promotion, through the loss of a node.
 
+use crate::client_error::diagnose;
 use crate::output::{Format, print_stderr};
 use client::Client;
 use client::v1::RingResponse;
@@ -34,14 +35,31 @@ pub(crate) fn is_transient(report: &Diagnostic) -> bool {
     TRANSIENT.contains(&report.code) || INSTANT_LOST.contains(&report.code)
 }
 
+/// Repeats a call while it fails with a transient error.
+pub(crate) async fn retried<T, A>(format: Format, call: impl Fn() -> A) -> Result<T, Diagnostic>
+where
+    A: Future<Output = Result<T, client::Error>>,
+{
+    let mut retry = Retry::new(format);
+    loop {
+        match call().await {
+            Ok(done) => return Ok(done),
+            Err(e) => retry.after(diagnose(e)).await?,
+        }
+    }
+}
+
 pub(crate) struct Retry {
-    attempts: u32,
     format: Format,
+    attempts: u32,
+    moving_attempts: u32,
+    /// Where the replicas were when the last attempt lost its instant, if that is known.
+    placement: Option<RingResponse>,
 }
 
 impl Retry {
     pub(crate) fn new(format: Format) -> Retry {
-        Retry { attempts: 0, format }
+        Retry { format, attempts: 0, moving_attempts: 0, placement: None }
     }
 
     /// Waits before the next attempt, or returns the error if there is to be none.
@@ -59,35 +77,25 @@ impl Retry {
         tokio::time::sleep(PAUSE * self.attempts).await;
         Ok(())
     }
-}
 
-/// A [`Retry`] for a backup or an export, which outlasts a long change of the ring. Each node that leaves may cost an attempt.
-pub(crate) struct BackupRetry<'a> {
-    client: &'a Client,
-    retry: Retry,
-    /// Where the replicas were when the last attempt failed, if that is known.
-    placement: Option<RingResponse>,
-    moving_attempts: u32,
-}
-
-impl<'a> BackupRetry<'a> {
-    pub(crate) fn new(client: &'a Client, format: Format) -> BackupRetry<'a> {
-        BackupRetry { client, retry: Retry::new(format), placement: None, moving_attempts: 0 }
-    }
-
-    /// Like [`Retry::after`], but an interrupted attempt does not count if replicas have moved since the one before.
-    pub(crate) async fn after(&mut self, report: Diagnostic) -> Result<(), Diagnostic> {
+    /// Like [`Retry::after`], for a backup or an export, which has to outlast a long change of the ring. An
+    /// interrupted attempt does not count if replicas have moved since the one before.
+    pub(crate) async fn after_backup(
+        &mut self,
+        client: &Client,
+        report: Diagnostic,
+    ) -> Result<(), Diagnostic> {
         if !INSTANT_LOST.contains(&report.code) {
-            return self.retry.after(report).await;
+            return self.after(report).await;
         }
-        let placement = self.client.ring().await.ok();
+        let placement = client.ring().await.ok();
         let have_moved = matches!((&self.placement, &placement), (Some(before), Some(now)) if before != now);
         self.placement = placement;
         if !have_moved || self.moving_attempts == MOVING_ATTEMPTS_MAX {
-            return self.retry.after(report).await;
+            return self.after(report).await;
         }
         self.moving_attempts += 1;
-        if self.retry.format != Format::Json {
+        if self.format != Format::Json {
             print_stderr(format!("starting again, because replicas are moving: {}", report.message));
         }
         tokio::time::sleep(MOVING_PAUSE).await;

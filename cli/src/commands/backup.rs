@@ -10,7 +10,7 @@ mod output_file;
 mod retention;
 mod source;
 
-use crate::backups::retry::BackupRetry;
+use crate::backups::retry::Retry;
 use crate::backups::signal::stop_signal;
 use crate::backups::stored::{self, BackupChoice};
 use crate::backups::{file, report};
@@ -209,7 +209,7 @@ async fn to_destination(
 ) -> Result<Output, Diagnostic> {
     let (storage, client) = (stored::open(location)?, source.target.connect().await?);
     let (target, keys) = (source.target, &source.encrypting_keys());
-    let (mut retry, mut stop) = (BackupRetry::new(&client, format), pin!(stop_signal().fuse()));
+    let (mut retry, mut stop) = (Retry::new(format), pin!(stop_signal().fuse()));
     let (name, summary) = loop {
         let saved = source.download(&client, Extent::Ring, format).await.and_then(|download| {
             let mut no_copy = io::sink();
@@ -221,7 +221,7 @@ async fn to_destination(
             Err(report) if stop.is_terminated() || outage::is_cause_of(&report, target).await => {
                 return Err(report);
             }
-            Err(report) => retry.after(report).await?,
+            Err(report) => retry.after_backup(&client, report).await?,
         }
     };
     let path = location.file(&name);
@@ -238,13 +238,13 @@ async fn to_file(
     let (target, client) = (source.target, source.target.connect().await?);
     let abandoned = destination.remove_abandoned();
     let attempts = async {
-        let mut retry = BackupRetry::new(&client, format);
+        let mut retry = Retry::new(format);
         loop {
             match save(&client, extent, destination, source, format).await {
                 Ok(saved) => return Ok(saved),
                 // The client has already retried until its deadline.
                 Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
-                Err(report) => retry.after(report).await?,
+                Err(report) => retry.after_backup(&client, report).await?,
             }
         }
     };

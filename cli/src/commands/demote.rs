@@ -1,6 +1,6 @@
 //! `demote`: closes a ring for a planned move to its standby.
 
-use super::promote::attend;
+use crate::backups::retry::retried;
 use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
@@ -51,7 +51,7 @@ impl Demote {
         let request =
             v1::DemoteRequest { undo: self.undo, instead_of: self.instead_of.clone().unwrap_or_default() };
         let v1::DemoteResponse { is_unchanged, point } =
-            attend(format, || client.demote(request.clone())).await?;
+            retried(format, || client.demote(request.clone())).await?;
         let plain = match (self.undo, is_unchanged) {
             (true, true) => format!("{ring} is not demoted; nothing was changed"),
             (true, false) => format!("opened {ring} again"),

@@ -15,7 +15,7 @@ mod replaced;
 mod sink;
 mod spool;
 
-use crate::backups::retry::{BackupRetry, is_transient};
+use crate::backups::retry::{Retry, is_transient};
 use crate::backups::ttls::now_ms;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::lister::check_permission;
@@ -229,7 +229,7 @@ impl Export {
             return self.write_all(client, target, false, sink).await.map_err(|e| self.suggest_partial(e));
         }
         sink.keep_back();
-        let mut retry = BackupRetry::new(client, format);
+        let mut retry = Retry::new(format);
         loop {
             let began = Instant::now();
             let report = match self.write_instant(client, target, opened, sink).await {
@@ -246,7 +246,7 @@ impl Export {
                 return Err(with_fix_if_lost(report, "export to a file, set TMPDIR to a folder with room"));
             }
             retry
-                .after(report)
+                .after_backup(client, report)
                 .await
                 .map_err(|last| with_fix_if_lost(last, "run it again, take a backup"))?;
         }

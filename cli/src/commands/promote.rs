@@ -1,7 +1,7 @@
 //! `promote`: opens a standby.
 
 use crate::backups::report::point_time_text;
-use crate::backups::retry::Retry;
+use crate::backups::retry::retried;
 use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
@@ -43,20 +43,6 @@ fn warning(ring: &str, standby: &v1::Standby, lag_ms: u64) -> String {
     )
 }
 
-/// Repeats a promotion or a demotion through the loss of a node.
-pub(super) async fn attend<T, F: Future<Output = Result<T, client::Error>>>(
-    format: Format,
-    call: impl Fn() -> F,
-) -> Result<T, Diagnostic> {
-    let mut retry = Retry::new(format);
-    loop {
-        match call().await {
-            Ok(done) => return Ok(done),
-            Err(error) => retry.after(diagnose(error)).await?,
-        }
-    }
-}
-
 impl Promote {
     pub(crate) async fn run(self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
         let client = target.connect().await?;
@@ -74,7 +60,7 @@ impl Promote {
             }
         }
         let at = self.at.as_deref().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-        let done = attend(format, || client.promote_with(v1::PromoteRequest { at: at.to_owned() })).await?;
+        let done = retried(format, || client.promote_with(v1::PromoteRequest { at: at.to_owned() })).await?;
         let (time, lag_ms) =
             (point_time_text(done.point_time_ms / 1000), status.standby.as_ref().and_then(|s| s.lag_ms));
         // A repeated call finds the ring open.

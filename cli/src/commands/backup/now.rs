@@ -1,7 +1,7 @@
 //! `backup --now`.
 
 use super::download::diagnose_stream;
-use crate::backups::retry::BackupRetry;
+use crate::backups::retry::Retry;
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Format, Output, rows, size_cell, size_phrase};
@@ -15,12 +15,12 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<Output, Diagnostic> {
     let client = target.connect().await?;
-    let mut retry = BackupRetry::new(&client, format);
+    let mut retry = Retry::new(format);
     let SaveBackupResponse { file, bytes, is_unchanged, warnings } = loop {
         match client.save_backup(SaveBackupRequest { take_over }).await.map_err(diagnose_stream) {
             Ok(saved) => break saved,
             Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
-            Err(report) => retry.after(report).await?,
+            Err(report) => retry.after_backup(&client, report).await?,
         }
     };
     let state = if is_unchanged { ", which still holds the ring's data" } else { "" };

@@ -5,10 +5,9 @@
 //! 2. A restore that fails or is stopped discards its staged copy. If it cannot, the copy expires.
 
 use super::Job;
-use super::load::retried;
 use super::pace::Pace;
 use crate::backups::file;
-use crate::backups::retry::{Retry, is_transient};
+use crate::backups::retry::{Retry, is_transient, retried};
 use crate::backups::signal::stop_signal;
 use crate::backups::ttls::report_expired;
 use crate::client_error::diagnose;

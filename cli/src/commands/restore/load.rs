@@ -2,7 +2,7 @@
 
 use super::Job;
 use crate::backups::report;
-use crate::backups::retry::{Retry, is_transient};
+use crate::backups::retry::{is_transient, retried};
 use crate::client_error::diagnose;
 use crate::output::Format;
 use backup::{Block, ExpiredLeases, FileError, Reader, TtlRule};
@@ -20,19 +20,6 @@ const LOADS_MAX: usize = 4;
 const LOADING_BYTES_MAX: usize = 4 << 20;
 /// The least that an entry counts towards that limit. A replica may apply all blocks in one step, whose time depends on their entries.
 const ENTRY_BYTES_MIN: usize = LOADING_BYTES_MAX / backup::ENTRIES_MAX;
-
-pub(super) async fn retried<T, A>(format: Format, step: impl Fn() -> A) -> Result<T, Diagnostic>
-where
-    A: Future<Output = Result<T, client::Error>>,
-{
-    let mut retry = Retry::new(format);
-    loop {
-        match step().await {
-            Ok(done) => return Ok(done),
-            Err(e) => retry.after(diagnose(e)).await?,
-        }
-    }
-}
 
 impl Job<'_> {
     /// Reads the file once more if it has TTL leases.

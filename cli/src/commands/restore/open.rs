@@ -1,6 +1,6 @@
 //! `open`: ends a ring's wait for a restore, or for the rest of one, by restoring nothing into it.
 
-use super::load::retried;
+use crate::backups::retry::retried;
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};

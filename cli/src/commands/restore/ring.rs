@@ -1,10 +1,9 @@
 //! Restores a whole file into an empty ring, which is closed to clients meanwhile.
 
 use super::Job;
-use super::load::retried;
 use super::pace::Pace;
 use crate::backups::file;
-use crate::backups::retry::is_transient;
+use crate::backups::retry::{is_transient, retried};
 use crate::backups::ttls::report_expired;
 use crate::output::Output;
 use client::{Client, v1};

@@ -1,8 +1,8 @@
 //! Restores the index definitions, rules of the history, users and roles in a backup's header.
 
-use super::load::retried;
 use super::{Job, prefixes};
 use crate::backups::file;
+use crate::backups::retry::retried;
 use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::input::usage;
