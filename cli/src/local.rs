@@ -84,7 +84,7 @@ impl ClientOptions {
 /// Names this machine's nodes in the error of a command that was not told which node to use.
 pub(super) fn name_running_nodes(report: Diagnostic, target: &ClientOptions) -> Diagnostic {
     let endpoint = target.endpoints().join(",");
-    let is_unreachable = report.fix.contains(NO_SERVER_FIX) && report.cause.contains(&endpoint);
+    let is_unreachable = report.code == errors::CANNOT_CONNECT && report.cause.contains(&endpoint);
     let lacks_settings =
         report.code.exit == Exit::Auth && target.local.is_some() && local_node::server_flags().is_none();
     if !is_unreachable && !lacks_settings {

@@ -20,9 +20,7 @@ fn describe_value(value: &Value) -> String {
 
 /// Names the values of a failed comparison, and adds a hint if the error comes from a type mismatch: without `--json`, `5` is a string.
 pub(super) fn with_type_hint(mut report: Diagnostic, e: &Error, expected: Option<&Value>) -> Diagnostic {
-    if let Error::WrongType(_) = e
-        && report.cause.contains("string")
-    {
+    if report.code == errors::VALUE_WRONG_TYPE && report.details.get("found").is_some_and(|t| t == "string") {
         report.fix =
             "it was stored as a string; 'kvnode put KEY --json 5' writes a number, 'kvnode put KEY 5' a string"
                 .to_owned();

@@ -205,7 +205,7 @@ impl Export {
         let result = self.write(client, target, format, opened, sink).await;
         // Among several endpoints, a closed node is not the one that was meant.
         if let Err(refusal) = &result
-            && refusal.message == formats::health::NODE_CLOSED
+            && refusal.details.contains_key("closed")
             && target.endpoints().len() == 1
             && sink.restart()?
         {
@@ -237,7 +237,7 @@ impl Export {
                 Err(report) => report,
             };
             snapshot::release(opened.take()).await;
-            let is_closed = report.message == formats::health::NODE_CLOSED;
+            let is_closed = report.details.contains_key("closed");
             if !is_transient(&report) || is_closed || outage::is_cause_of(&report, target).await {
                 return Err(report);
             } else if began.elapsed() >= snapshot::TTL {

@@ -5,10 +5,6 @@
 use errors::{count_text, key_text, rounded_size_text};
 use proto::v1;
 
-/// The message with which a closed node refuses a client. Its code is that of any node that is not ready, so that every client
-/// tries another.
-pub const NODE_CLOSED: &str = "this node is closed to clients; nothing was applied";
-
 /// How urgently a line of a report needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {

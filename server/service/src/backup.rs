@@ -37,8 +37,8 @@ use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId};
 
 /// A block's content is held three times: decompressed, as entries, and in messages to other nodes.
 const CONTENT_COPIES: usize = 3;
-/// The message of [`BackupError::PositionInvalid`], which has no code of its own because no client gets it.
-const CHAIN_ENDED: &str = "the chain of backups cannot be continued";
+/// The detail that marks [`BackupError::PositionInvalid`], which has no code because no client gets it.
+const CHAIN_ENDED: &str = "chain_ended";
 
 fn backup_error(error: &BackupError) -> ApiError {
     backup_error_of("the collection", error)
@@ -68,12 +68,12 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
                 .to_owned(),
             "start it again; if it keeps failing, check the nodes' free memory and the speed of the destination",
         ),
-        BackupError::PositionInvalid => (
-            errors::BACKUP_INTERRUPTED,
-            CHAIN_ENDED,
-            "the ring was restored, salvaged or repaired since the last point".to_owned(),
-            "wait for the full backup that begins the next chain",
-        ),
+        BackupError::PositionInvalid => {
+            let message = "the chain of backups cannot be continued";
+            let cause = "the ring was restored, salvaged or repaired since the last point";
+            let fix = "wait for the full backup that begins the next chain";
+            return Diagnostic::new(errors::BACKUP_INTERRUPTED, message, cause, fix).with(CHAIN_ENDED, true).into();
+        }
         BackupError::Restoring => (
             errors::RESTORE_UNFINISHED,
             "the ring is closed",

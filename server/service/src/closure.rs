@@ -38,12 +38,13 @@ pub fn fix(closure: Closure) -> &'static str {
     }
 }
 
-/// The error for a client.
+/// The error for a client. Its code is that of any node that is not ready, so that the client tries another.
 pub(crate) fn refusal(closure: Closure) -> Diagnostic {
     Diagnostic::new(
         errors::NODE_NOT_READY,
-        formats::health::NODE_CLOSED,
+        "this node is closed to clients; nothing was applied",
         cause(closure),
         format!("use a node of the ring that serves; an administrator has to {}", fix(closure)),
     )
+    .with("closed", true)
 }

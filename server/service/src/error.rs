@@ -309,7 +309,8 @@ pub fn refusal_of(
             format!("key \"{name}\" or the operand has the wrong type"),
             format!("found {found}, expected {needed}"),
             "use an operation that fits the type, or put a value of the right type first",
-        ),
+        )
+        .with("found", found),
         ChangeRefusal::TooLarge { size_bytes, limit_bytes } => value_too_long(*size_bytes, *limit_bytes),
         ChangeRefusal::Patch(error) => patch_error(*error, key, patch),
         ChangeRefusal::NotFinite => Diagnostic::new(

@@ -182,7 +182,7 @@ impl Holder<'_> {
         let began = Moment::now();
         let chain = match self.extend(chain, appending).await {
             Ok(chain) => self.chain.insert(chain),
-            Err(Unsaved::Failed(why)) if why.message == CHAIN_ENDED => {
+            Err(Unsaved::Failed(why)) if why.details.contains_key(CHAIN_ENDED) => {
                 return Err(Unsaved::Broken(link, Discontinued::Ended(why)));
             }
             Err(unsaved) => return Err(unsaved),
