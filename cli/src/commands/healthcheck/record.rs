@@ -4,14 +4,6 @@
 //! The node cannot keep this state, because it is needed while the node does not answer. The file is in
 //! `/dev/shm`, which container engines mount writable even with a read-only root.
 //!
-//! The file has one line: the process, a space, and the time at which a stall began.
-//!
-//! | the file | meaning |
-//! |---|---|
-//! | is missing, or names another process | the check has never passed for this process |
-//! | has an empty time | the check has passed, and the node is not stalled |
-//! | has a time, in seconds of the monotonic clock | the node has failed the liveness check since then |
-//!
 //! Invariants:
 //! 1. A record applies to one process. The next process at that address has to become ready again, and then
 //!    replaces the file.
@@ -33,7 +25,15 @@ const STALL_MAX_S: i64 = 60;
 /// The field of `/proc/PID/stat` that has the time at which the process started.
 const START_TIME_FIELD: usize = 22;
 
-/// One line: the process, and since when it has been stalled, if it is.
+/// What the checks have found since the first one passed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Live,
+    /// The liveness check has failed since this second of the monotonic clock.
+    StalledSince(i64),
+}
+
+/// The file has one line: the process, a space, and the second at which a stall began, if there is one.
 pub(super) struct Record {
     path: PathBuf,
     process: String,
@@ -60,7 +60,7 @@ impl Record {
 
     /// Notes that the check has passed, which also ends a stall.
     pub(super) fn pass(&self) -> io::Result<()> {
-        if self.read().is_some_and(|stalled_at| stalled_at.is_empty()) { Ok(()) } else { self.write("") }
+        if self.read() == Some(State::Live) { Ok(()) } else { self.write(State::Live) }
     }
 
     /// Notes that the node is not live, and returns whether that is still tolerated.
@@ -69,23 +69,28 @@ impl Record {
     }
 
     fn stall_at(&self, now_s: i64) -> io::Result<bool> {
-        match self.read().and_then(|stalled_at| stalled_at.parse().ok()) {
-            Some(stalled_at_s) => Ok(now_s.saturating_sub(stalled_at_s) <= STALL_MAX_S),
-            None => self.write(&now_s.to_string()).map(|()| true),
+        match self.read() {
+            Some(State::StalledSince(since_s)) => Ok(now_s.saturating_sub(since_s) <= STALL_MAX_S),
+            Some(State::Live) | None => self.write(State::StalledSince(now_s)).map(|()| true),
         }
     }
 
-    fn read(&self) -> Option<String> {
+    /// `None` if the check has never passed for this process.
+    fn read(&self) -> Option<State> {
         fs::symlink_metadata(&self.path)
             .ok()
             .filter(|file| file.is_file() && file.uid() == geteuid().as_raw())?;
         let line = fs::read_to_string(&self.path).ok()?;
-        Some(line.strip_prefix(&self.process)?.strip_prefix(' ')?.to_owned())
+        let since_s = line.strip_prefix(&self.process)?.strip_prefix(' ')?;
+        Some(since_s.parse().map_or(State::Live, State::StalledSince))
     }
 
-    fn write(&self, stalled_at: &str) -> io::Result<()> {
+    fn write(&self, state: State) -> io::Result<()> {
         let mut file = NamedTempFile::new_in(self.path.with_file_name("."))?;
-        write!(file, "{} {stalled_at}", self.process)?;
+        write!(file, "{} ", self.process)?;
+        if let State::StalledSince(since_s) = state {
+            write!(file, "{since_s}")?;
+        }
         file.persist(&self.path)?;
         Ok(())
     }

@@ -1,14 +1,13 @@
-//! Detects that a node is locked out: ever since it started, its handshakes have failed because its release
-//! or its security settings do not match those of other nodes.
+//! Detects that a node has started with a release or security settings that its ring rejects.
 //!
-//! For example, a rolling restart gives a memory-only node the wrong certificate. The node does not remember
-//! its ring, and the ring cannot connect to reclaim it. If the node created a new ring and became ready, the
-//! restart would go on to the other nodes, and all data would be lost. So a node that is locked out does
-//! neither. For this purpose, an inbound handshake counts only if it may come from a member of a ring.
+//! Such a node must neither create a ring nor become ready. Suppose that a rolling restart gives a
+//! memory-only node the wrong certificate. The node has forgotten its ring, and the ring cannot connect to
+//! it. If it became ready in a new ring, the restart would go on to the other nodes, and lose all data.
 //!
-//! Invariant: a lockout begins only within `QUIET_AFTER` of the node's start, and ends for good once no
-//! handshake has failed for that long. A failed handshake does not prove who the other side is, so later
-//! failures must not affect a running node.
+//! Invariants:
+//! 1. A node is locked out if a handshake fails within `QUIET_AFTER` of its start. It stays so until none has
+//!    failed for that long.
+//! 2. Later failures are ignored, because anybody can cause one, and they must not affect a running node.
 
 use core::time::Duration;
 use tokio::time::Instant;
@@ -16,10 +15,10 @@ use tokio::time::Instant;
 /// A ring probes the address of a lost member several times within this period.
 const QUIET_AFTER: Duration = Duration::from_secs(5);
 
-/// The unbroken series of failed handshakes since the start.
 #[derive(Debug)]
 pub(super) struct Lockout {
     ends_at: Instant,
+    /// Why the last handshake before `ends_at` has failed, if any has.
     cause: Option<String>,
 }
 
@@ -30,12 +29,13 @@ impl Lockout {
 
     pub(super) fn record(&mut self, now: Instant, cause: String) {
         if now < self.ends_at {
-            *self = Lockout { cause: Some(cause), ..Lockout::new(now) };
+            self.ends_at = now + QUIET_AFTER;
+            self.cause = Some(cause);
         }
     }
 
     pub(super) fn cause(&self, now: Instant) -> Option<String> {
-        self.cause.clone().filter(|_| now < self.ends_at)
+        if now < self.ends_at { self.cause.clone() } else { None }
     }
 }
 

@@ -1,12 +1,5 @@
 //! Pins the cut that a backup reads, and builds the header that describes it.
 //!
-//! A link of a chain may need several cuts or requests, for two separate reasons:
-//! - The core may find no cut, as during the pause after another cut. `wait_for_cut` then repeats the
-//!   request, up to `REQUESTS_MAX` requests in all.
-//! - The header has the records of the ring's own collection, such as users and indexes, which are not part
-//!   of a cut. `begin_link` reads them before and after the cut, and takes a new cut if they differ. After
-//!   `CUTS_MAX` cuts, it uses the records from just after the last one.
-//!
 //! Invariant: however a backup ends, the core drops the backup's state, and so releases its pins.
 
 use super::mismatch;
@@ -22,9 +15,9 @@ use std::collections::BTreeMap;
 use store::backup::BackupPosition;
 use telemetry::moment::Moment;
 
-/// How often a cut is taken if users or indexes change during each. The last one gets the records from just after it.
+/// The most cuts that a link takes while users or indexes keep changing.
 const CUTS_MAX: usize = 3;
-/// How often a link asks for its cut. Between distant nodes, the pause after another cut outlasts an operation's deadline.
+/// The most requests for one cut. Between distant nodes, the pause after another cut outlasts a request.
 const REQUESTS_MAX: usize = 6;
 
 /// Repeats a request for as long as it finds no cut, up to [`REQUESTS_MAX`] times.
@@ -90,37 +83,44 @@ impl Api {
 
     /// Pins the instant of a base, or of the delta from a position. The header is that of a full backup.
     ///
-    /// The ring's own records are not part of a cut. If they are the same before and after it, they were so at its instant.
+    /// The header has the ring's own records, such as users, which are not part of a cut. If they are the
+    /// same before and after the cut, they were so at its instant. Otherwise the cut is taken again.
     pub(super) async fn begin_link(
         &self,
         since: Option<CutPosition>,
     ) -> Result<(PinnedCut, Header, LinkCut), ApiError> {
         let status = self.node_status().await?;
-        let (mut before, mut cuts) = (self.ring_records_for_backup(false).await?, 0);
+        let mut before = self.ring_records_for_backup(false).await?;
+        let mut cuts = 0;
         loop {
-            let reply =
-                wait_for_cut(|| self.backup_step(BackupRequest::BeginLink { since: since.clone() })).await?;
-            let BackupReply::LinkBegun {
-                backup,
-                version_max,
-                entries_estimate,
-                position,
-                partitions,
-                founding_replicas,
-            } = reply
-            else {
-                return Err(mismatch(reply));
-            };
-            let cut = PinnedCut::new(self, backup, entries_estimate);
+            let (cut, link, version_max) = wait_for_cut(|| self.pin_link(since.clone())).await?;
             let header = self.header(&status, version_max, Bytes::new());
-            let ring_records = self.ring_records_for_backup(false).await?;
+            let after = self.ring_records_for_backup(false).await?;
             cuts += 1;
-            if ring_records == before || cuts == CUTS_MAX {
-                let link = LinkCut { position: position.0.into(), partitions, founding_replicas };
-                return Ok((cut, Header { ring_records, ..header }, link));
+            // The last cut settles for the records from just after it.
+            if after == before || cuts == CUTS_MAX {
+                return Ok((cut, Header { ring_records: after, ..header }, link));
             }
-            before = ring_records;
+            before = after;
         }
+    }
+
+    /// Asks the core for one cut. Also returns the highest version in it.
+    async fn pin_link(&self, since: Option<CutPosition>) -> Result<(PinnedCut, LinkCut, u64), ApiError> {
+        let reply = self.backup_step(BackupRequest::BeginLink { since }).await?;
+        let BackupReply::LinkBegun {
+            backup,
+            version_max,
+            entries_estimate,
+            position,
+            partitions,
+            founding_replicas,
+        } = reply
+        else {
+            return Err(mismatch(reply));
+        };
+        let link = LinkCut { position: position.0.into(), partitions, founding_replicas };
+        Ok((PinnedCut::new(self, backup, entries_estimate), link, version_max))
     }
 }
 

@@ -5,9 +5,6 @@
 //! stores its result (`record`). Another node takes over when the record stops changing. Each node measures
 //! that time itself, so no two clocks are compared.
 //!
-//! A node that is less likely to succeed waits longer before it claims a free turn (`deference`). The
-//! constant `TURN` is the unit of that delay, and does not limit how long a node keeps the turn.
-//!
 //! Invariant: only the node with the latest claim can write the record.
 
 use crate::Api;
@@ -22,13 +19,13 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 pub(in crate::backup) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// How much longer a node waits than one that is more likely to succeed.
-const TURN: Duration = Duration::from_secs(2);
+/// The unit of [`deference`]: a head start in which a better placed node can claim a free turn.
+const HEAD_START: Duration = Duration::from_secs(2);
 /// How often a node tries to record its result, and the pause in between.
 const RECORD_ATTEMPTS_MAX: u32 = 10;
 const RECORD_PAUSE: Duration = Duration::from_millis(500);
 
-/// A record with which a node claims a turn.
+/// A job's record, which names the node that has the turn.
 pub(in crate::backup) trait Claim:
     serde::Serialize + serde::de::DeserializeOwned + Default
 {
@@ -54,27 +51,30 @@ pub(in crate::backup) trait Claim:
 }
 
 enum NotWritten {
+    /// Another node has taken over the turn.
     Superseded,
     Failed,
 }
 
-/// How long a node leaves a free turn to the others.
+/// How long a node leaves a free turn to others that are more likely to succeed. One that has a problem with
+/// the destination waits longer than all that have none.
 pub(super) fn deference(is_preferred: bool, has_problem: bool) -> Duration {
-    TURN * (u32::from(!is_preferred) + 2 * u32::from(has_problem))
+    HEAD_START * (u32::from(!is_preferred) + 2 * u32::from(has_problem))
 }
 
-/// Since when a node has seen that a turn is free.
-///
-/// A new base frees the turn for deltas, and a delta can make a base due. The turn's own record is old by then, so a
-/// [`deference`] that counts from its last write has already passed at every node.
+/// Measures the [`deference`] from when this node first saw that a turn is free. The age of the job's record
+/// cannot do that: a new base frees the turn for deltas without writing their record, and vice versa.
 #[derive(Debug, Default)]
-pub(super) struct Vacancy(Option<Instant>);
+pub(super) struct Vacancy {
+    free_since: Option<Instant>,
+}
 
 impl Vacancy {
     /// Notes whether the turn is free, and returns whether this node has left it to the others for long enough.
     pub(super) fn may_claim(&mut self, is_free: bool, has_problem: bool, now: Instant) -> bool {
-        self.0 = is_free.then(|| self.0.unwrap_or(now));
-        self.0.is_some_and(|since| now.saturating_duration_since(since) >= deference(true, has_problem))
+        self.free_since = is_free.then(|| self.free_since.unwrap_or(now));
+        self.free_since
+            .is_some_and(|since| now.saturating_duration_since(since) >= deference(true, has_problem))
     }
 }
 
@@ -84,7 +84,7 @@ pub(in crate::backup) async fn take<C: Claim>(api: &Api, read: &RingRecords, cla
     written.inspect_err(|error| debug!(?error, "cannot claim the next backup")).unwrap_or(false)
 }
 
-/// Keeps a claim, and returns when another node has taken over.
+/// Rewrites the record to show that this node is still working. Returns only when another node has taken over.
 pub(super) async fn renew(api: &Api, claim: &impl Claim) {
     loop {
         sleep(RENEW_INTERVAL).await;
