@@ -22,6 +22,7 @@ pub mod invariants;
 mod key_spaces;
 pub mod levels;
 pub mod linearizability;
+pub mod listings;
 pub mod liveness;
 pub mod machine;
 pub mod mutant;

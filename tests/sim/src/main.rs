@@ -23,8 +23,8 @@ const USAGE: &str = "kvnode-sim: deterministic cluster simulation with fault inj
   --profile NAME     steady, messages, churn, crash, swarm or all (all)
   --nodes N          initial nodes, 1 to 30 (5; grow-shrink grows to 9; random in a swarm or with disks); the autoscaler's maximum
   --ops N            client operations per run (400)
-  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces, autoscaler, deltas or salvage (load)
-  --storage NAME     memory, durable or upgrade (memory; random with commits, autoscaler and deltas); not with grow-shrink and salvage
+  --scenario NAME    load, hot, grow-shrink, transactions, commits, collections, consul-locks, key-spaces, autoscaler, deltas, listings or salvage (load)
+  --storage NAME     memory, durable or upgrade (memory; random with commits, autoscaler, deltas and listings); not with grow-shrink and salvage
   --liveness         after the safety phase, hold lasting faults beside a healthy core that must keep serving
   --rounds N         rounds of lasting faults; implies --liveness (4)
   --resources        model frames, memory and CPU time, and overload the ring with large and expensive requests
@@ -135,6 +135,7 @@ fn parse(args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "key-spaces" => Scenario::KeySpaces,
                     "autoscaler" => Scenario::Autoscaler,
                     "deltas" => Scenario::Deltas,
+                    "listings" => Scenario::Listings,
                     other => return Err(format!("no scenario {other}")),
                 }
             }
@@ -184,6 +185,9 @@ fn complete(mut o: Options) -> Result<Options, String> {
         return Err("the scenario commits excludes --watchers, --resources and --harsh".to_owned());
     }
     let has_other_clients = o.has_watchers || o.has_resources || o.liveness_rounds > 0;
+    if o.scenario == Scenario::Listings && has_other_clients {
+        return Err("the scenario listings excludes --watchers, --resources and --liveness".to_owned());
+    }
     if o.scenario == Scenario::Deltas && (has_other_clients || o.storage == Some(Storage::Upgrade)) {
         return Err(
             "the scenario deltas excludes --watchers, --resources, --liveness and upgrades".to_owned()
@@ -268,7 +272,7 @@ fn settings(options: &Options, seed: u64) -> Settings {
     });
     let storage = options.storage.unwrap_or(if is_scaling {
         autoscaler::storage(seed)
-    } else if scenario == Scenario::Commits {
+    } else if matches!(scenario, Scenario::Commits | Scenario::Listings) {
         sim::settings::commits::storage(seed)
     } else if scenario == Scenario::Deltas {
         deltas::storage(seed)
@@ -278,7 +282,9 @@ fn settings(options: &Options, seed: u64) -> Settings {
     let nodes = options.nodes.unwrap_or_else(|| match profile {
         _ if is_scaling => autoscaler::nodes(seed),
         _ if scenario == Scenario::GrowShrink => 9,
-        _ if matches!(scenario, Scenario::Commits | Scenario::Deltas) => sim::settings::commits::nodes(seed),
+        _ if matches!(scenario, Scenario::Commits | Scenario::Deltas | Scenario::Listings) => {
+            sim::settings::commits::nodes(seed)
+        }
         Profile::Swarm => swarm::nodes(seed),
         _ if storage != Storage::Memory => sim::settings::plan::nodes(seed),
         Profile::Steady | Profile::Messages | Profile::Churn | Profile::Crash | Profile::All => 5,

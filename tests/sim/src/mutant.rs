@@ -16,6 +16,7 @@ mod cuts;
 mod deltas;
 mod durable;
 mod joint;
+mod listings;
 mod shared_logs;
 mod transactions;
 
@@ -169,6 +170,7 @@ impl MutantNode {
         self.status_checks.mutate_inbound(&mut message);
         self.mutate_once_ticket(&mut message);
         self.mutate_joint_commit(from, &mut message);
+        self.mutate_listing_request(&mut message);
         self.mutate_delta_request(&mut message);
         self.mutate_history_poll(&mut message);
         self.mutate_for_shared_logs(from, &mut message);
@@ -305,6 +307,7 @@ impl MutantNode {
     fn mutate_outbound(&mut self, to: NodeRef, mut message: Message) -> Option<Message> {
         self.collections.mutate_outbound(self.rule, to, &mut message);
         self.forge_confirmation(to, &message);
+        self.mutate_check_reply(&mut message);
         self.mutate_delta_page(&mut message);
         self.mutate_change_reports(&mut message);
         self.mutate_history_reports(&mut message);

@@ -130,6 +130,12 @@ pub enum Rule {
     ReleaseEndsReads,
     ReportsHeeded,
     OwnLogResumed,
+    ListingChangesChecked,
+    ListingDeletionsChecked,
+    ListingIntentsChecked,
+    ListingChecksAll,
+    ListingLocksFlagged,
+    ListingCutsAbort,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -208,6 +214,10 @@ const fn joint_mutation(scenario: Scenario, rule: Rule, name: &'static str, how:
     Mutation { scenario, replicas: Some(5), ..mutation(rule, name, how, Profile::Steady) }
 }
 
+const fn listing_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    in_scenario(Scenario::Listings, mutation(rule, name, how, Profile::Steady))
+}
+
 const fn lock_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
     in_scenario(Scenario::ConsulLocks, mutation(rule, name, how, Profile::Steady))
 }
@@ -242,7 +252,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 124] = [
+pub const RULES: [Mutation; 134] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -813,6 +823,36 @@ pub const RULES: [Mutation; 124] = [
         "bases-kept",
         "a shared log is written in full only when it is created",
         Profile::Crash,
+    ),
+    listing_mutation(
+        Rule::ListingChangesChecked,
+        "listing-changes-checked",
+        "the check of a range ignores the change log",
+    ),
+    listing_mutation(
+        Rule::ListingDeletionsChecked,
+        "listing-deletions-checked",
+        "the check of a range ignores deletions and expiries",
+    ),
+    listing_mutation(
+        Rule::ListingIntentsChecked,
+        "listing-intents-checked",
+        "the check of a range ignores write intents",
+    ),
+    listing_mutation(
+        Rule::ListingChecksAll,
+        "listing-checks-all",
+        "the partitions that the sweep of a check has left out pass",
+    ),
+    listing_mutation(
+        Rule::ListingLocksFlagged,
+        "listing-locks-flagged",
+        "a read passes the write intent of a transaction that has listed keys",
+    ),
+    listing_mutation(
+        Rule::ListingCutsAbort,
+        "listing-cuts-abort",
+        "a cut ignores an undecided transaction that has listed keys",
     ),
 ];
 

@@ -55,6 +55,8 @@ pub enum RngStream {
     Deltas,
     /// The consumers of every change, and the rules of the history.
     Consumers,
+    /// The transactions that list plain keys, and the clients beside them.
+    Listings,
 }
 
 /// A seeded random number generator.
@@ -88,6 +90,7 @@ impl SimRng {
             RngStream::Autoscaler => 20,
             RngStream::Deltas => 21,
             RngStream::Consumers => 22,
+            RngStream::Listings => 23,
         });
         SimRng(rng)
     }

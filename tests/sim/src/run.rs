@@ -14,6 +14,7 @@ mod consumers;
 mod healed;
 mod lasting;
 mod limits;
+mod listings;
 mod overload;
 mod probes;
 mod promises;
@@ -32,6 +33,7 @@ use crate::coverage::Coverage;
 use crate::history::{self, ClientAction, History};
 use crate::invariants::{Violation, violated};
 use crate::key_spaces::TenantClients;
+use crate::listings::ListingClients;
 use crate::machine::Machine;
 use crate::mutant::MutantNode;
 use crate::nemesis::Nemesis;
@@ -164,6 +166,9 @@ struct Run<M> {
     /// The client of each open request of the tenant or its operator.
     open_tenant_calls: BTreeMap<RequestId, usize>,
     chains: ChainClients,
+    listings: ListingClients,
+    /// The client of each open request in the scenario `listings`.
+    open_listing_calls: BTreeMap<RequestId, usize>,
     stale_reader: StaleReader,
     watchers: Watchers,
     consumers: Consumers,
@@ -212,6 +217,8 @@ impl<M: Machine> Run<M> {
             tenant: TenantClients::new(seed, &settings.config),
             open_tenant_calls: BTreeMap::new(),
             chains: ChainClients::new(seed),
+            listings: ListingClients::new(seed),
+            open_listing_calls: BTreeMap::new(),
             stale_reader: StaleReader::new(seed),
             watchers: Watchers::new(settings),
             consumers: Consumers::new(settings, M::IS_REPLICATED),
@@ -236,13 +243,14 @@ impl<M: Machine> Run<M> {
             | Scenario::Collections
             | Scenario::KeySpaces
             | Scenario::Deltas
+            | Scenario::Listings
             | Scenario::ConsulLocks => {
                 self.form(self.settings.nodes)?;
                 self.await_joint_entries()?;
                 self.start_load();
                 let limit =
                     self.settings.scaled(LOAD_TIME) * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
-                let load_time = if self.settings.scenario == Scenario::Commits {
+                let load_time = if matches!(self.settings.scenario, Scenario::Commits | Scenario::Listings) {
                     commits::load_time(&self.settings)
                 } else if self.settings.scenario == Scenario::Deltas {
                     deltas::load_time(&self.settings)
@@ -287,6 +295,7 @@ impl<M: Machine> Run<M> {
         self.check_watchers()?;
         self.check_consumers()?;
         self.final_transaction_reads()?;
+        self.check_listings()?;
         self.tenant.check().or_else(|text| violated("key spaces", text))?;
         self.check_collections()?;
         self.locks.check().or_else(|text| violated("locks", text))?;
@@ -328,8 +337,10 @@ impl<M: Machine> Run<M> {
     /// Waits a while for the partitions to share one log, if they can. A short load would end before any joint entry.
     fn await_joint_entries(&mut self) -> Result<(), Violation> {
         let (settings, config) = (&self.settings, &self.settings.config);
-        let has_commits =
-            matches!(settings.scenario, Scenario::Transactions | Scenario::Commits | Scenario::Deltas);
+        let has_commits = matches!(
+            settings.scenario,
+            Scenario::Transactions | Scenario::Commits | Scenario::Deltas | Scenario::Listings
+        );
         if !has_commits || !config.shares_logs || config.replication_factor < settings.nodes {
             return Ok(());
         }

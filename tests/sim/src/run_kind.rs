@@ -59,6 +59,8 @@ pub enum Scenario {
     Autoscaler,
     /// A ring of a given size that is followed by chains of backups, while clients change every kind of entry.
     Deltas,
+    /// A ring of a given size under transactions that list and count plain keys, beside writers, snapshots and backups.
+    Listings,
 }
 
 impl Scenario {

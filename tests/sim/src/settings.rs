@@ -121,7 +121,7 @@ impl Settings {
                 requested
             }
         };
-        let is_dense = matches!(scenario, Scenario::Transactions | Scenario::Hot);
+        let is_dense = matches!(scenario, Scenario::Transactions | Scenario::Hot | Scenario::Listings);
         let delay = Duration::from_micros(d.pick(&[100, 300, 1000, 3000, 8000]).unwrap_or(300));
         let mut s = Settings {
             seed,
@@ -330,6 +330,8 @@ impl Settings {
             Scenario::Autoscaler => " --scenario autoscaler",
             Scenario::Deltas if self.plan.is_none() => " --scenario deltas --storage memory",
             Scenario::Deltas => " --scenario deltas",
+            Scenario::Listings if self.plan.is_none() => " --scenario listings --storage memory",
+            Scenario::Listings => " --scenario listings",
         };
         let replicas = self.requested_replicas.map(|r| format!(" --replicas {r}")).unwrap_or_default();
         let broken = self.mutation.map(|r| format!(" --break {}", r.name)).unwrap_or_default();

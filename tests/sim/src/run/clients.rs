@@ -19,7 +19,7 @@ impl<M: Machine> Run<M> {
     pub(super) fn schedule_client(&mut self, client: usize) {
         let think = self.workload.draw().heavy_tailed(self.settings.think_time);
         // The load is spread, so that it meets each mix of releases.
-        let is_spread = self.settings.scenario == Scenario::Commits
+        let is_spread = matches!(self.settings.scenario, Scenario::Commits | Scenario::Listings)
             && self.operator.as_ref().is_some_and(Operator::is_upgrade_running);
         let think = if is_spread { think * 8 } else { think };
         self.cluster.schedule(think, SimTimer::Client(client));
@@ -46,6 +46,8 @@ impl<M: Machine> Run<M> {
             return self.issue_lock_call(client, node.id);
         } else if self.settings.scenario == Scenario::Deltas {
             return self.issue_chain_call(client, node.id);
+        } else if self.settings.scenario == Scenario::Listings {
+            return self.issue_listing_call(client, node.id);
         }
         self.count_issued();
         // In a mix, each operation is of any kind.
@@ -81,7 +83,7 @@ impl<M: Machine> Run<M> {
         self.issue(client, key, action, node.id)
     }
 
-    fn count_issued(&mut self) {
+    pub(super) fn count_issued(&mut self) {
         let is_upgrading = self.operator.as_ref().is_some_and(Operator::is_upgrade_running);
         if is_upgrading && self.issued_extra < self.settings.ops * 2 {
             self.issued_extra += 1;
@@ -127,6 +129,7 @@ impl<M: Machine> Run<M> {
             && self.open_tenant_calls.is_empty()
             && self.open_quota_calls.is_empty()
             && self.chains.open.is_empty()
+            && self.open_listing_calls.is_empty()
             && self.limit.is_none()
     }
 
@@ -253,6 +256,10 @@ impl<M: Machine> Run<M> {
             }
             if let Some(client) = self.chains.open.remove(&done.id) {
                 self.on_chain_reply(client, done.reply);
+                continue;
+            }
+            if let Some(client) = self.open_listing_calls.remove(&done.id) {
+                self.on_listing_reply(client, done.reply, at.0);
                 continue;
             }
             if let Some(client) = self.open_lock_calls.remove(&done.id) {

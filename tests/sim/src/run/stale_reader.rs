@@ -39,7 +39,10 @@ impl<M: Machine> Run<M> {
     pub(super) fn schedule_stale_read(&mut self) {
         if M::IS_REPLICATED
             && self.is_loading
-            && !matches!(self.settings.scenario, Scenario::Salvage | Scenario::Commits | Scenario::Deltas)
+            && !matches!(
+                self.settings.scenario,
+                Scenario::Salvage | Scenario::Commits | Scenario::Deltas | Scenario::Listings
+            )
         {
             let pause = self.stale_reader.draw.heavy_tailed(self.settings.think_time);
             self.cluster.schedule(pause, SimTimer::StaleRead);

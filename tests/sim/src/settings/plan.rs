@@ -129,7 +129,7 @@ impl Settings {
         };
         let moves_addresses = self.profile != Profile::Steady && d.chance(400);
         let (memory, durable) = (UpgradeFrom::Memory, UpgradeFrom::Durable);
-        let origins = if self.scenario == Scenario::Commits {
+        let origins = if matches!(self.scenario, Scenario::Commits | Scenario::Listings) {
             [durable; 4]
         } else {
             [memory, memory, durable, durable]

@@ -32,6 +32,7 @@ mod layouts;
 mod leases;
 mod leaving;
 mod links;
+mod listings;
 mod memory;
 mod order_and_usage;
 mod outcomes;

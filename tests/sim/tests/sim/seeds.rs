@@ -10,6 +10,7 @@ mod deltas;
 mod durable;
 mod key_spaces;
 mod leaving;
+mod listings;
 mod load;
 mod mutation;
 mod stale;

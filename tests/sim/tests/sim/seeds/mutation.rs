@@ -11,9 +11,11 @@ const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
 const HISTORY: &[&str] = &["I5"];
 /// The checks that a healed ring serves.
 const PROGRESS: &[&str] = &["I6"];
-/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `durable/shared_logs.rs`,
+/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `nodes/listings.rs`, `durable/shared_logs.rs`,
 /// `commits.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 21] = [
+const RARE: [&str; 23] = [
+    "listing-locks-flagged",
+    "listing-cuts-abort",
     "release-ends-reads",
     "joins-reported",
     "release-logged",
@@ -53,6 +55,7 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "joint-sees-undecided" | "joint-reads-checked" | "joint-whole" => HISTORY,
         "joint-ids-recorded" => &["at most once"],
         "joint-decline-logged" => &["at most once", "I5"],
+        _ if name.starts_with("listing-") && name != "listing-continued" => &["listings"],
         "guards-concluded" => &["guards"],
         "refusal-heeded" => &["conditions"],
         "ttl-installed" | "ttl-restarted" => &["expiry"],
@@ -177,6 +180,17 @@ fn each_broken_rule_of_joint_entries_is_detected() {
 #[ignore = "slow, but in the gate"]
 fn a_partition_that_stays_without_a_log_or_keeps_changing_it_is_detected() {
     assert_detected(&[("own-log-resumed", 3), ("reports-heeded", 19)]);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn each_broken_check_of_listed_ranges_leaves_no_serial_order() {
+    assert_detected(&[
+        ("listing-changes-checked", 1),
+        ("listing-deletions-checked", 1),
+        ("listing-intents-checked", 1),
+        ("listing-checks-all", 1),
+    ]);
 }
 
 #[test]
