@@ -57,6 +57,7 @@ mod json_api;
 mod key_commands;
 mod layout;
 mod leave;
+mod listing_transactions;
 mod lock_calls;
 mod locks;
 mod misbehaving_clients;

@@ -72,3 +72,46 @@ async fn a_user_with_permission_for_one_half_changes_and_learns_nothing_of_the_o
     let own = json!({ "commit_id": id(1), "point": point, "collection": "control", "edit": put("claim/1", &unused) });
     assert_eq!(call_as(&ring, &inside, "transactions/commit", &own).await.1["committed"], true);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_user_lists_only_what_it_may_read_and_reserves_only_what_it_may_write() {
+    let ring = NodeWithUsers::start();
+    let reader = ring.add_user(&["reader", "--read", "job/"]);
+    let writer = ring.add_user(&["writer", "--write", "job/"]);
+    let list = async |token: &str, prefix: &str, conflicts: u32| {
+        let operations = [crate::listing_transactions::range(&json!({ "prefix": prefix }))];
+        let request =
+            json!({ "operations": operations, "conflicts": conflicts, "last_run_milliseconds": 7000 });
+        call_as(&ring, token, "transactions/execute", &request).await
+    };
+    let commit = async |token: &str, log: &Json| {
+        call_as(&ring, token, "transactions/execute", &json!({ "log": log, "commit": true })).await
+    };
+    let write = async |key: &str| {
+        let request = json!({ "operations": [{ "put": { "key": key, "value": 1 } }], "commit": true });
+        assert_eq!(call_as(&ring, &ring.root, "transactions/execute", &request).await.1["committed"], true);
+    };
+    for prefix in ["", "job", "pay/"] {
+        assert_error(list(&writer, prefix, 0).await, (403, "KV-ACC-003"));
+    }
+    // The conflict of another user's log would name the changed key.
+    let foreign = list(&ring.root, "pay/", 0).await.1["log"].take();
+    write("pay/secret").await;
+    let error = assert_error(commit(&writer, &foreign).await, (403, "KV-ACC-003"));
+    assert!(!error.to_string().contains("secret"), "{error}");
+
+    let unreserved = list(&reader, "job/", 1).await.1["log"].take();
+    let began = std::time::Instant::now();
+    write("job/1").await;
+    assert!(began.elapsed().as_secs() < 3, "a reader has delayed a write");
+    assert_error(commit(&reader, &unreserved).await, (409, "KV-TX-001"));
+
+    let reserved = list(&writer, "job/", 1).await.1["log"].take();
+    let commit_later = async {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        commit(&writer, &reserved).await
+    };
+    let ((), (_, response)) = tokio::join!(write("job/2"), commit_later);
+    assert_eq!(response["committed"], true, "{response}");
+}
