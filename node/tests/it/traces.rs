@@ -65,6 +65,8 @@ async fn collector() -> (SocketAddr, Spans) {
 fn traced_ring(collectors: [Option<SocketAddr>; 3]) -> Ring {
     let ring = Ring::in_process_with(3, move |index, settings| {
         settings.otlp_endpoint = collectors[index].map(|at| format!("http://{at}"));
+        // The traces are to include a leader at each node, and both phases of a commit.
+        settings.core.shares_logs = false;
     });
     ring.timeout(TIMEOUT).start().unwrap()
 }

@@ -1,8 +1,8 @@
 //! Transactions on one key whose clients and nodes are overloaded.
 
 use super::txn_support::{
-    add, call, commit, get, is_committed, is_conflict, name, once, one_call, open, part, point, put_item,
-    reserving, value,
+    add, both_rings, call, commit, get, is_committed, is_conflict, name, once, one_call, open, part, point,
+    put_item, reserving, value,
 };
 use core::time::Duration;
 use messages::api::{TxOutcome, TxRequest};
@@ -19,8 +19,7 @@ const CLIENTS: u16 = 120;
 const REPLY_MS: u64 = 40;
 const SLOW: Pace = Pace { last_run_ms: 3000, wait_ms: 15_000 };
 
-fn ring() -> Hosts {
-    let mut h = Hosts::ring(1, 3);
+fn warmed(mut h: Hosts) -> Hosts {
     (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0)])));
     h.advance_ms(1000);
     h
@@ -78,7 +77,7 @@ impl Contender {
 
 /// Returns how many clients have committed when their thread has handled six replies for each. Four are unavoidable.
 fn commits_of_crowd(tells_pace: bool) -> u16 {
-    let mut h = ring();
+    let mut h = warmed(Hosts::ring(1, 3));
     for host in 1..=3 {
         h.cluster.slow_down(h.at(host), Some(Duration::from_millis(2))).expect("no invariant is violated");
     }
@@ -120,54 +119,58 @@ fn an_overloaded_crowd_wastes_little_work() {
 
 #[test]
 fn small_commits_wait_for_a_slow_transaction() {
-    let mut h = ring();
-    let log = slow_turn(&mut h);
-    let stale = open(&mut h, vec![get("a")]);
-    let [reader, adder] = [stale, TxLog::default()].map(|log| submit(&mut h, 2, increment(log)));
-    h.advance_ms(4000);
-    commit(&mut h, 1, increment(log));
-    assert!(h.reply(reader).is_some_and(|reply| is_conflict(&reply)));
-    assert!(h.reply(adder).is_some_and(|reply| is_committed(&reply)));
-    assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
+    for mut h in both_rings().map(warmed) {
+        let log = slow_turn(&mut h);
+        let stale = open(&mut h, vec![get("a")]);
+        let [reader, adder] = [stale, TxLog::default()].map(|log| submit(&mut h, 2, increment(log)));
+        h.advance_ms(4000);
+        commit(&mut h, 1, increment(log));
+        assert!(h.reply(reader).is_some_and(|reply| is_conflict(&reply)));
+        assert!(h.reply(adder).is_some_and(|reply| is_committed(&reply)));
+        assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
+    }
 }
 
 #[test]
 fn a_single_write_passes_the_commits_that_wait_for_a_slow_transaction() {
-    let mut h = ring();
-    slow_turn(&mut h);
-    for host in [1, 2] {
-        submit(&mut h, host, increment(TxLog::default()));
-        h.advance_ms(100);
+    for mut h in both_rings().map(warmed) {
+        slow_turn(&mut h);
+        for host in [1, 2] {
+            submit(&mut h, host, increment(TxLog::default()));
+            h.advance_ms(100);
+        }
+        let began = h.cluster.now();
+        assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+        assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
     }
-    let began = h.cluster.now();
-    assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
-    assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
 }
 
 #[test]
 fn commits_in_a_collection_wait_for_a_slow_transaction() {
-    let mut h = ring();
-    let write = |id, point| {
-        once(id, point, Vec::new(), Some(part(vec![put_item("n", Value::int(1), LeaseId::NONE)])))
-    };
-    let plain = point(&mut h, reserving(Vec::new(), 0));
-    let reserved = point(&mut h, PointRequest { pace: SLOW, ..reserving(vec![name("n")], 1) });
-    let small = submit(&mut h, 2, write(1, plain));
-    h.advance_ms(2500);
-    assert_eq!(h.take(small), None);
-    commit(&mut h, 1, write(2, reserved));
-    assert!(h.reply(small).is_some_and(|reply| is_committed(&reply)));
+    for mut h in both_rings().map(warmed) {
+        let write = |id, point| {
+            once(id, point, Vec::new(), Some(part(vec![put_item("n", Value::int(1), LeaseId::NONE)])))
+        };
+        let plain = point(&mut h, reserving(Vec::new(), 0));
+        let reserved = point(&mut h, PointRequest { pace: SLOW, ..reserving(vec![name("n")], 1) });
+        let small = submit(&mut h, 2, write(1, plain));
+        h.advance_ms(2500);
+        assert_eq!(h.take(small), None);
+        commit(&mut h, 1, write(2, reserved));
+        assert!(h.reply(small).is_some_and(|reply| is_committed(&reply)));
+    }
 }
 
 #[test]
 fn a_slow_client_that_vanishes_delays_a_write_for_a_second_and_a_retry_for_its_turn() {
-    let mut h = ring();
-    slow_turn(&mut h);
-    let (began, retry) = (h.cluster.now(), submit(&mut h, 2, read(1, None, SLOW)));
-    assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
-    assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
-    h.advance_ms(4800);
-    assert_eq!(h.take(retry), None, "the read waits beyond the deadline of an operation");
-    h.advance_ms(1000);
-    assert!(matches!(h.take(retry), Some(Some(Reply::Transacted(_)))));
+    for mut h in both_rings().map(warmed) {
+        slow_turn(&mut h);
+        let (began, retry) = (h.cluster.now(), submit(&mut h, 2, read(1, None, SLOW)));
+        assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+        assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
+        h.advance_ms(4800);
+        assert_eq!(h.take(retry), None, "the read waits beyond the deadline of an operation");
+        h.advance_ms(1000);
+        assert!(matches!(h.take(retry), Some(Some(Reply::Transacted(_)))));
+    }
 }

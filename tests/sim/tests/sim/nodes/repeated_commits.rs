@@ -18,14 +18,15 @@ fn repeat(h: &mut Hosts, request: &TxRequest) -> Reply {
 
 #[test]
 fn a_commit_that_changed_a_value_which_its_log_omits_is_not_denied() {
-    let mut h = Hosts::ring(1, 3);
-    commit(&mut h, 1, one_call(vec![put("a", Value::int(1)), put("b", Value::int(1))]));
-    let mut log = open(&mut h, vec![get("a"), get("b")]);
-    log.entries.values_mut().for_each(|entry| entry.value = None);
-    let request = with_id(1, log, vec![delete("a"), add("b", 1)]);
-    commit(&mut h, 1, request.clone());
-    assert!(is_committed(&repeat(&mut h, &request)));
-    assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+    for mut h in both_rings() {
+        commit(&mut h, 1, one_call(vec![put("a", Value::int(1)), put("b", Value::int(1))]));
+        let mut log = open(&mut h, vec![get("a"), get("b")]);
+        log.entries.values_mut().for_each(|entry| entry.value = None);
+        let request = with_id(1, log, vec![delete("a"), add("b", 1)]);
+        commit(&mut h, 1, request.clone());
+        assert!(is_committed(&repeat(&mut h, &request)));
+        assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+    }
 }
 
 /// A ring at the newest feature level, and one whose upgrade is not finished.
@@ -61,25 +62,27 @@ fn a_commit_that_never_arrived_gets_a_certain_answer() {
 
 #[test]
 fn a_delayed_commit_stays_fenced_but_a_slow_transaction_commits() {
-    let mut h = Hosts::ring(1, 3);
-    let delayed = with_id(1, open(&mut h, vec![get("a")]), vec![add("b", 1)]);
-    assert!(is_conflict(&repeat(&mut h, &delayed)));
-    let log = open(&mut h, vec![get("a")]);
-    commit(&mut h, 1, with_id(2, log.clone(), vec![add("c", 1)]));
-    h.advance_ms(FORGOTTEN_MS);
-    assert!(is_conflict(&call(&mut h, 1, delayed)));
-    commit(&mut h, 1, with_id(3, log, vec![add("c", 1)]));
+    for mut h in both_rings() {
+        let delayed = with_id(1, open(&mut h, vec![get("a")]), vec![add("b", 1)]);
+        assert!(is_conflict(&repeat(&mut h, &delayed)));
+        let log = open(&mut h, vec![get("a")]);
+        commit(&mut h, 1, with_id(2, log.clone(), vec![add("c", 1)]));
+        h.advance_ms(FORGOTTEN_MS);
+        assert!(is_conflict(&call(&mut h, 1, delayed)));
+        commit(&mut h, 1, with_id(3, log, vec![add("c", 1)]));
+    }
 }
 
 #[test]
 fn the_repetition_of_one_call_applies_nothing() {
-    let mut h = Hosts::ring(1, 3);
-    let request = |id| with_id(id, TxLog::default(), vec![add("a", 0), add("b", 1)]);
-    commit(&mut h, 1, request(1));
-    assert!(is_committed(&repeat(&mut h, &request(1))));
-    assert_eq!(repeat(&mut h, &request(2)), UNKNOWN);
-    assert!(is_conflict(&call(&mut h, 1, request(2))));
-    assert_eq!(value(&mut h, "b"), Some(Value::int(1)));
+    for mut h in both_rings() {
+        let request = |id| with_id(id, TxLog::default(), vec![add("a", 0), add("b", 1)]);
+        commit(&mut h, 1, request(1));
+        assert!(is_committed(&repeat(&mut h, &request(1))));
+        assert_eq!(repeat(&mut h, &request(2)), UNKNOWN);
+        assert!(is_conflict(&call(&mut h, 1, request(2))));
+        assert_eq!(value(&mut h, "b"), Some(Value::int(1)));
+    }
 }
 
 #[test]
@@ -92,23 +95,29 @@ fn another_ring_does_not_know_the_outcome() {
 
 #[test]
 fn a_commit_that_its_repetition_has_overtaken_is_not_applied_again() {
-    let mut h = Hosts::ring(1, 3);
-    let request = with_id(1, open(&mut h, vec![add("a", 1)]), Vec::new());
-    assert!(is_committed(&repeat(&mut h, &request)));
-    commit(&mut h, 1, one_call(vec![delete("a")]));
-    h.advance_ms(FORGOTTEN_MS);
-    call(&mut h, 1, request);
-    assert_eq!(value(&mut h, "a"), None);
+    for mut h in both_rings() {
+        let request = with_id(1, open(&mut h, vec![add("a", 1)]), Vec::new());
+        assert!(is_committed(&repeat(&mut h, &request)));
+        commit(&mut h, 1, one_call(vec![delete("a")]));
+        h.advance_ms(FORGOTTEN_MS);
+        call(&mut h, 1, request);
+        assert_eq!(value(&mut h, "a"), None);
+    }
 }
 
 #[test]
 fn a_log_that_was_read_under_locks_gets_a_certain_answer() {
-    let mut h = Hosts::ring(1, 3);
-    let read =
-        TxRequest { commit: false, is_read_only: true, conflicts: 1, ..one_call(vec![get("a"), get("b")]) };
-    let Reply::Transacted(opened) = call(&mut h, 1, read) else { panic!("the read has failed") };
-    commit(&mut h, 1, one_call(vec![add("a", 1)]));
-    assert!(is_conflict(&repeat(&mut h, &with_id(1, opened.log, vec![add("a", 1)]))));
+    for mut h in both_rings() {
+        let read = TxRequest {
+            commit: false,
+            is_read_only: true,
+            conflicts: 1,
+            ..one_call(vec![get("a"), get("b")])
+        };
+        let Reply::Transacted(opened) = call(&mut h, 1, read) else { panic!("the read has failed") };
+        commit(&mut h, 1, one_call(vec![add("a", 1)]));
+        assert!(is_conflict(&repeat(&mut h, &with_id(1, opened.log, vec![add("a", 1)]))));
+    }
 }
 
 #[test]

@@ -58,33 +58,35 @@ fn a_condition_that_the_first_sending_has_falsified_does_not_fail_the_second() {
 
 #[test]
 fn a_sending_that_arrives_after_a_denial_is_not_applied() {
-    let mut h = Hosts::ring(1, 3);
-    let of_absent_key = with_id(1, open(&mut h, vec![add("a", 1), add("b", 1)]), Vec::new());
-    let conditional = with_id(2, TxLog::default(), vec![add("a", 1), create("b")]);
-    commit(&mut h, 1, one_call(vec![add("b", 1)]));
-    assert!(is_conflict(&call(&mut h, 2, of_absent_key.clone())));
-    assert!(is_failed(&call(&mut h, 2, conditional.clone())));
-    commit(&mut h, 1, one_call(vec![delete("b")]));
-    assert!(is_conflict(&call(&mut h, 1, of_absent_key)));
-    assert!(is_conflict(&call(&mut h, 1, conditional)));
-    assert_eq!(value(&mut h, "a"), None);
+    for mut h in both_rings() {
+        let of_absent_key = with_id(1, open(&mut h, vec![add("a", 1), add("b", 1)]), Vec::new());
+        let conditional = with_id(2, TxLog::default(), vec![add("a", 1), create("b")]);
+        commit(&mut h, 1, one_call(vec![add("b", 1)]));
+        assert!(is_conflict(&call(&mut h, 2, of_absent_key.clone())));
+        assert!(is_failed(&call(&mut h, 2, conditional.clone())));
+        commit(&mut h, 1, one_call(vec![delete("b")]));
+        assert!(is_conflict(&call(&mut h, 1, of_absent_key)));
+        assert!(is_conflict(&call(&mut h, 1, conditional)));
+        assert_eq!(value(&mut h, "a"), None);
+    }
 }
 
 #[test]
 fn two_sendings_at_once_get_the_same_answer() {
-    let mut h = Hosts::ring(1, 3);
-    for id in 1..=20 {
-        let steps = vec![add("a", 1), add("b", 1), add("c", 1)];
-        let request = with_id(id, open(&mut h, steps), Vec::new());
-        let ids = [2, 3].map(|host| h.submit(host, Request::Transact(Box::new(request.clone()))));
-        assert_eq!(ids.map(|id| h.reply(id).as_ref().is_some_and(is_committed)), [true; 2]);
+    for mut h in both_rings() {
+        for id in 1..=20 {
+            let steps = vec![add("a", 1), add("b", 1), add("c", 1)];
+            let request = with_id(id, open(&mut h, steps), Vec::new());
+            let ids = [2, 3].map(|host| h.submit(host, Request::Transact(Box::new(request.clone()))));
+            assert_eq!(ids.map(|id| h.reply(id).as_ref().is_some_and(is_committed)), [true; 2]);
+        }
+        assert_eq!(value(&mut h, "c"), Some(Value::int(20)));
     }
-    assert_eq!(value(&mut h, "c"), Some(Value::int(20)));
 }
 
 #[test]
 fn a_conflict_on_a_version_records_no_id() {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     let transfer = || vec![add("a", 1), add("b", 1)];
     commit(&mut h, 1, one_call(transfer()));
     for changed in ["a", "b"] {
@@ -100,13 +102,14 @@ fn a_conflict_on_a_version_records_no_id() {
 
 #[test]
 fn the_fence_of_a_denial_does_not_abort_a_slow_transaction() {
-    let mut h = Hosts::ring(1, 3);
-    commit(&mut h, 1, one_call(vec![create("a")]));
-    let slow = with_id(1, open(&mut h, vec![add("a", 1)]), Vec::new());
-    assert!(is_failed(&call(&mut h, 1, with_id(2, TxLog::default(), vec![create("a")]))));
-    h.advance_ms(125_000);
-    assert_eq!(commit_ids(&mut h), 0);
-    commit(&mut h, 1, slow);
+    for mut h in both_rings() {
+        commit(&mut h, 1, one_call(vec![create("a")]));
+        let slow = with_id(1, open(&mut h, vec![add("a", 1)]), Vec::new());
+        assert!(is_failed(&call(&mut h, 1, with_id(2, TxLog::default(), vec![create("a")]))));
+        h.advance_ms(125_000);
+        assert_eq!(commit_ids(&mut h), 0);
+        commit(&mut h, 1, slow);
+    }
 }
 
 #[test]
@@ -124,21 +127,22 @@ fn a_full_ring_confirms_the_commit_that_it_has_no_room_for() {
 
 #[test]
 fn a_node_that_resumes_after_the_fence_has_expired_does_not_apply_the_commit_that_waited_for_it() {
-    let mut h = Hosts::ring(1, 3);
-    let request = with_id(1, TxLog::default(), vec![add("a", 1), add("b", 1)]);
-    h.cluster.pause(h.at(1));
-    h.advance_ms(3000);
-    let fenced = call(&mut h, 2, TxRequest { is_retry: true, ..request.clone() });
-    assert_eq!(fenced, Reply::Failed(Failure::CommitUnknown));
-    h.advance_ms(125_000);
-    h.cluster.resume(h.at(1)).unwrap();
-    assert_eq!(call(&mut h, 1, request.clone()), Reply::Failed(Failure::Stalled));
-    // It stalls again before it has read all of its sockets.
-    h.cluster.pause(h.at(1));
-    h.advance_ms(3000);
-    h.cluster.resume(h.at(1)).unwrap();
-    assert_eq!(call(&mut h, 1, request), Reply::Failed(Failure::Stalled));
-    h.advance_ms(3000);
-    commit(&mut h, 1, with_id(2, TxLog::default(), vec![add("a", 1), add("b", 1)]));
-    assert_eq!(value(&mut h, "b"), Some(Value::int(1)));
+    for mut h in both_rings() {
+        let request = with_id(1, TxLog::default(), vec![add("a", 1), add("b", 1)]);
+        h.cluster.pause(h.at(1));
+        h.advance_ms(3000);
+        let fenced = call(&mut h, 2, TxRequest { is_retry: true, ..request.clone() });
+        assert_eq!(fenced, Reply::Failed(Failure::CommitUnknown));
+        h.advance_ms(125_000);
+        h.cluster.resume(h.at(1)).unwrap();
+        assert_eq!(call(&mut h, 1, request.clone()), Reply::Failed(Failure::Stalled));
+        // It stalls again before it has read all of its sockets.
+        h.cluster.pause(h.at(1));
+        h.advance_ms(3000);
+        h.cluster.resume(h.at(1)).unwrap();
+        assert_eq!(call(&mut h, 1, request), Reply::Failed(Failure::Stalled));
+        h.advance_ms(3000);
+        commit(&mut h, 1, with_id(2, TxLog::default(), vec![add("a", 1), add("b", 1)]));
+        assert_eq!(value(&mut h, "b"), Some(Value::int(1)));
+    }
 }

@@ -1,6 +1,8 @@
 //! A transaction that has conflicted reserves the keys that it reads.
 
-use super::txn_support::{add, call, commit, get, is_committed, is_conflict, one_call, put, value};
+use super::txn_support::{
+    add, both_rings, call, commit, get, is_committed, is_conflict, one_call, put, value,
+};
 use core::time::Duration;
 use dht::Config;
 use messages::api::TxRequest;
@@ -12,8 +14,7 @@ use store::Value;
 /// Far less than a reservation lasts, and far more than a request takes.
 const MOMENT_MS: u64 = 50;
 
-fn ring() -> Hosts {
-    let mut h = Hosts::ring(1, 3);
+fn warmed(mut h: Hosts) -> Hosts {
     (1..=3).for_each(|host| commit(&mut h, host, one_call(vec![add("a", 0), add("b", 0)])));
     h.advance_ms(1000);
     h
@@ -45,28 +46,30 @@ fn reserve(h: &mut Hosts, host: u16, keys: &[&str]) -> TxLog {
 
 #[test]
 fn retries_take_turns_and_delay_no_plain_read() {
-    let mut h = ring();
-    let log = reserve(&mut h, 1, &["a", "b"]);
-    let second = retry(&mut h, 2, &["b"]);
-    assert_eq!(log_of(&mut h, second), None);
-    let began = h.cluster.now();
-    assert_eq!(value(&mut h, "b"), Some(Value::int(0)));
-    assert!(h.cluster.now().since(began) < Duration::from_millis(MOMENT_MS));
-    // The commit may go to another node than the reads.
-    commit(&mut h, 3, TxRequest { log, ..one_call(vec![add("a", 1), add("b", 1)]) });
-    let log = log_of(&mut h, second).expect("the commit has ended the first turn");
-    commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("b", 1)]) });
-    assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+    for mut h in both_rings().map(warmed) {
+        let log = reserve(&mut h, 1, &["a", "b"]);
+        let second = retry(&mut h, 2, &["b"]);
+        assert_eq!(log_of(&mut h, second), None);
+        let began = h.cluster.now();
+        assert_eq!(value(&mut h, "b"), Some(Value::int(0)));
+        assert!(h.cluster.now().since(began) < Duration::from_millis(MOMENT_MS));
+        // The commit may go to another node than the reads.
+        commit(&mut h, 3, TxRequest { log, ..one_call(vec![add("a", 1), add("b", 1)]) });
+        let log = log_of(&mut h, second).expect("the commit has ended the first turn");
+        commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("b", 1)]) });
+        assert_eq!(value(&mut h, "b"), Some(Value::int(2)));
+    }
 }
 
 #[test]
 fn a_write_that_opens_its_client_session_waits_for_a_reservation() {
-    let mut h = Hosts::ring(1, 3);
-    let log = reserve(&mut h, 1, &["a"]);
-    let write = h.put(2, "a");
-    h.advance_ms(MOMENT_MS);
-    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
-    assert!(matches!(h.reply(write), Some(Reply::Changed { .. })));
+    for mut h in both_rings() {
+        let log = reserve(&mut h, 1, &["a"]);
+        let write = h.put(2, "a");
+        h.advance_ms(MOMENT_MS);
+        commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+        assert!(matches!(h.reply(write), Some(Reply::Changed { .. })));
+    }
 }
 
 /// Puts one node's clock far ahead, and commits through `coordinator`. The first transaction of `late` must then wait for an older one.
@@ -85,7 +88,9 @@ fn assert_clock_spreads(h: &mut Hosts, [ahead, coordinator, late]: [u16; 3]) {
 
 #[test]
 fn a_node_learns_the_clock_from_the_transactions_of_others() {
-    assert_clock_spreads(&mut Hosts::ring(1, 3), [1, 1, 2]);
+    for mut h in both_rings() {
+        assert_clock_spreads(&mut h, [1, 1, 2]);
+    }
 }
 
 #[test]
@@ -99,62 +104,66 @@ fn a_node_learns_the_clock_of_a_leader_that_coordinates_nothing() {
 
 #[test]
 fn clients_that_vanish_delay_a_writer_only_briefly() {
-    let mut h = ring();
-    let log = reserve(&mut h, 1, &["a"]);
-    (0..20).for_each(|_| _ = retry(&mut h, 2, &["a"]));
-    h.advance_ms(MOMENT_MS);
-    let began = h.cluster.now();
-    assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
-    let waited_ms = h.cluster.now().since(began).as_millis();
-    assert!((100..700).contains(&waited_ms), "the write has waited for {waited_ms} ms");
-    assert!(is_conflict(&call(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) })));
-    assert!((1..=3).all(|host| h.node(host).memory_usage().in_flight_bytes == 0));
+    for mut h in both_rings().map(warmed) {
+        let log = reserve(&mut h, 1, &["a"]);
+        (0..20).for_each(|_| _ = retry(&mut h, 2, &["a"]));
+        h.advance_ms(MOMENT_MS);
+        let began = h.cluster.now();
+        assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+        let waited_ms = h.cluster.now().since(began).as_millis();
+        assert!((100..700).contains(&waited_ms), "the write has waited for {waited_ms} ms");
+        assert!(is_conflict(&call(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) })));
+        assert!((1..=3).all(|host| h.node(host).memory_usage().in_flight_bytes == 0));
+    }
 }
 
 #[test]
 fn a_client_that_keeps_reserving_with_a_forged_age_cannot_make_a_write_fail() {
-    let mut h = ring();
-    let mut write = None;
-    for started_us in (1..=15).rev() {
-        let mut request = TxRequest { steps: vec![get("a")], conflicts: 1, ..TxRequest::default() };
-        request.log.trailer.started_us = Some(started_us);
-        request.reserve(|_| true);
-        h.submit(1, Request::Transact(Box::new(request)));
-        h.advance_ms(100);
-        write = write.or_else(|| Some(h.put(2, "a")));
+    for mut h in both_rings().map(warmed) {
+        let mut write = None;
+        for started_us in (1..=15).rev() {
+            let mut request = TxRequest { steps: vec![get("a")], conflicts: 1, ..TxRequest::default() };
+            request.log.trailer.started_us = Some(started_us);
+            request.reserve(|_| true);
+            h.submit(1, Request::Transact(Box::new(request)));
+            h.advance_ms(100);
+            write = write.or_else(|| Some(h.put(2, "a")));
+        }
+        assert!(matches!(write.and_then(|id| h.take(id)), Some(Some(Reply::Changed { .. }))));
     }
-    assert!(matches!(write.and_then(|id| h.take(id)), Some(Some(Reply::Changed { .. }))));
 }
 
 #[test]
 fn readers_of_a_common_key_form_no_queue() {
-    let mut h = ring();
-    let log = reserve(&mut h, 1, &["a", "b"]);
-    let waiting = ["c", "d", "e"].map(|own| retry(&mut h, 2, &["a", own]));
-    assert_eq!(log_of(&mut h, waiting[0]), None);
-    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("b", 1)]) });
-    h.advance_ms(MOMENT_MS);
-    assert!(waiting.into_iter().all(|id| h.take(id).is_some()));
+    for mut h in both_rings().map(warmed) {
+        let log = reserve(&mut h, 1, &["a", "b"]);
+        let waiting = ["c", "d", "e"].map(|own| retry(&mut h, 2, &["a", own]));
+        assert_eq!(log_of(&mut h, waiting[0]), None);
+        commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("b", 1)]) });
+        h.advance_ms(MOMENT_MS);
+        assert!(waiting.into_iter().all(|id| h.take(id).is_some()));
+    }
 }
 
 #[test]
 fn a_younger_commit_that_holds_one_key_and_waits_for_the_other_gives_way() {
-    let mut h = ring();
-    let log = reserve(&mut h, 1, &["a"]);
-    // It locks "b", and waits for "a".
-    let younger = h.submit(2, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
-    h.advance_ms(20);
-    let mut request = TxRequest { log, steps: vec![get("b")], conflicts: 1, ..TxRequest::default() };
-    request.reserve(|_| true);
-    let read = h.submit(1, Request::Transact(Box::new(request)));
-    let log = log_of(&mut h, read).expect("the younger transaction was aborted");
-    commit(
-        &mut h,
-        1,
-        TxRequest { log, ..one_call(vec![put("a", Value::int(10)), put("b", Value::int(10))]) },
-    );
-    assert!(h.reply(younger).is_some_and(|reply| is_committed(&reply)));
-    assert_eq!(value(&mut h, "b"), Some(Value::int(11)));
+    for mut h in both_rings().map(warmed) {
+        let log = reserve(&mut h, 1, &["a"]);
+        // It locks "b", and waits for "a".
+        let younger = h.submit(2, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
+        h.advance_ms(20);
+        let mut request = TxRequest { log, steps: vec![get("b")], conflicts: 1, ..TxRequest::default() };
+        request.reserve(|_| true);
+        let read = h.submit(1, Request::Transact(Box::new(request)));
+        let log = log_of(&mut h, read).expect("the younger transaction was aborted");
+        commit(
+            &mut h,
+            1,
+            TxRequest { log, ..one_call(vec![put("a", Value::int(10)), put("b", Value::int(10))]) },
+        );
+        assert!(h.reply(younger).is_some_and(|reply| is_committed(&reply)));
+        assert_eq!(value(&mut h, "b"), Some(Value::int(11)));
+    }
 }
 
 /// A client that increments the key "a" once.
@@ -169,7 +178,7 @@ enum Contender {
 /// Lets clients that think for so many ticks of 10 ms take their turns. Returns the order of their commits, how often a call has
 /// outlasted its wait, and how often a commit has conflicted.
 fn serve_crowd(clients: u16, think_ticks: u32) -> (Vec<u16>, u32, u32) {
-    let (mut h, mut crowd) = (ring(), std::collections::BTreeMap::new());
+    let (mut h, mut crowd) = (warmed(Hosts::ring(1, 3)), std::collections::BTreeMap::new());
     for client in 0..clients {
         crowd.insert(client, Contender::Reading(retry(&mut h, client % 3 + 1, &["a"])));
         h.advance_ms(1);
@@ -238,41 +247,43 @@ fn a_crowd_of_clients_that_are_slower_than_a_turn_stops_conflicting() {
 
 #[test]
 fn a_turn_that_expires_does_not_release_a_whole_crowd() {
-    let mut h = ring();
-    reserve(&mut h, 1, &["a"]);
-    let waiting: Vec<_> = (0..100).map(|_| retry(&mut h, 2, &["a"])).collect();
-    let mut answered = 0;
-    for _ in 0..20 {
-        h.advance_ms(MOMENT_MS);
-        answered += waiting.iter().filter(|id| h.take(**id).is_some()).count();
-        if answered > 0 {
-            break;
+    for mut h in both_rings().map(warmed) {
+        reserve(&mut h, 1, &["a"]);
+        let waiting: Vec<_> = (0..100).map(|_| retry(&mut h, 2, &["a"])).collect();
+        let mut answered = 0;
+        for _ in 0..20 {
+            h.advance_ms(MOMENT_MS);
+            answered += waiting.iter().filter(|id| h.take(**id).is_some()).count();
+            if answered > 0 {
+                break;
+            }
         }
+        assert!((2..=32).contains(&answered), "{answered} reads were answered");
     }
-    assert!((2..=32).contains(&answered), "{answered} reads were answered");
 }
 
 #[test]
 fn a_client_that_is_slower_than_a_turn_gets_a_longer_one() {
-    let mut h = ring();
-    let log = reserve(&mut h, 1, &["a"]);
-    let waiting: Vec<_> = (0..100).map(|_| retry(&mut h, 2, &["a"])).collect();
-    let answered = |h: &mut Hosts| {
-        let replies = waiting.iter().filter_map(|id| h.take(*id)?);
-        Vec::from_iter(
-            replies.filter_map(|r| if let Reply::Transacted(done) = r { Some(done.log) } else { None }),
-        )
-    };
-    let mut hurried = Vec::new();
-    while hurried.is_empty() {
-        h.advance_ms(10);
-        hurried = answered(&mut h);
+    for mut h in both_rings().map(warmed) {
+        let log = reserve(&mut h, 1, &["a"]);
+        let waiting: Vec<_> = (0..100).map(|_| retry(&mut h, 2, &["a"])).collect();
+        let answered = |h: &mut Hosts| {
+            let replies = waiting.iter().filter_map(|id| h.take(*id)?);
+            Vec::from_iter(
+                replies.filter_map(|r| if let Reply::Transacted(done) = r { Some(done.log) } else { None }),
+            )
+        };
+        let mut hurried = Vec::new();
+        while hurried.is_empty() {
+            h.advance_ms(10);
+            hurried = answered(&mut h);
+        }
+        // The first turn has expired, and its commit comes late.
+        commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+        answered(&mut h);
+        h.advance_ms(900);
+        let [log] = answered(&mut h).try_into().expect("one turn follows those that have expired");
+        commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("a", 1)]) });
+        assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
     }
-    // The first turn has expired, and its commit comes late.
-    commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
-    answered(&mut h);
-    h.advance_ms(900);
-    let [log] = answered(&mut h).try_into().expect("one turn follows those that have expired");
-    commit(&mut h, 2, TxRequest { log, ..one_call(vec![add("a", 1)]) });
-    assert_eq!(value(&mut h, "a"), Some(Value::int(2)));
 }

@@ -201,7 +201,7 @@ fn a_large_commit_is_not_aborted_while_its_value_crosses_a_slow_link() {
 
 #[test]
 fn the_locks_of_a_dead_coordinator_are_counted_until_it_is_aborted() {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     let locks =
         |h: &mut Hosts| -> usize { (2..=3).map(|host| h.stats(host).transactions.exclusive_locks).sum() };
     submit(&mut h, 1, one_call(steps(20, |key| add(key, 1))));

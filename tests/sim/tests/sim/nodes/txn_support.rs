@@ -9,6 +9,11 @@ use store::collection::{Op, Put, Txn};
 use store::transaction::once::CollectionPart;
 use store::{Change, CollectionEdit, CommitId, CommitSessionId, Condition, Key, LeaseId, Value};
 
+/// A ring of three whose small commits are joint entries, and one whose commits take two phases.
+pub(super) fn both_rings() -> [Hosts; 2] {
+    [Hosts::ring(1, 3), Hosts::new(1).with_own_logs().formed(3)]
+}
+
 pub(super) fn get(key: &str) -> Step {
     Step { key: Key::new(key.as_bytes()), change: None }
 }
