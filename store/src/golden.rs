@@ -11,6 +11,7 @@ mod level_4;
 mod level_5;
 mod level_6;
 mod named_sessions;
+mod places;
 mod standby;
 mod tenants;
 

@@ -9,10 +9,12 @@
 
 pub(crate) mod applied;
 mod copy;
+mod whole;
 
 use crate::history::{ClientAction, ClientOutcome, History};
 use applied::{AppliedStates, Data};
 use copy::Step;
+use messages::history::HistoryAnswer;
 use messages::key_watch::{
     CURSOR_UNLISTED, EventKind, KeyChanges, KeyWatch, PositionLoss, Share, WatchEvent, WatchPosition,
     WatchSource, has_prefix,
@@ -24,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::history::{Cause, Loss, Scope};
 use store::recovery::recovery_id;
 use store::{Change, Key};
+use whole::Whole;
 
 /// How often the consumers of a run have met each kind of event and loss, by name.
 pub type ConsumerCounts = BTreeMap<String, u64>;
@@ -70,6 +73,7 @@ pub(crate) struct Consumer {
     /// The sequence number since which it has followed all its keys.
     following_since: Option<u64>,
     delivered: BTreeSet<(Key, Index)>,
+    whole: Option<Box<Whole>>,
     pub(crate) counts: ConsumerCounts,
 }
 
@@ -89,12 +93,22 @@ impl Consumer {
             ..KeyWatch::new(WatchSource::History(scope, Key::new(b"")), prefixes)
         };
         let (copy, delivered, counts) = Default::default();
-        Consumer { partitions, scope, watch, lists, copy, following_since: None, delivered, counts }
+        Consumer {
+            partitions,
+            scope,
+            watch,
+            lists,
+            copy,
+            following_since: None,
+            delivered,
+            whole: None,
+            counts,
+        }
     }
 
     /// Its next request. That stays the same until it is answered.
     pub(crate) fn request(&self) -> Request {
-        Request::WatchKeys(Box::new(self.watch.clone()))
+        self.whole_request().unwrap_or_else(|| Request::WatchKeys(Box::new(self.watch.clone())))
     }
 
     fn count(&mut self, name: String, times: u64) {
@@ -115,14 +129,22 @@ impl Consumer {
         excuses: Excuses,
     ) -> Result<(), String> {
         if let Reply::KeyChanges(changes) = reply {
-            match self.watch.position.take() {
-                Some(before) => self.follow(&before, *changes, states)?,
-                None => self.start(changes.position, states),
+            if self.is_assembling() {
+                self.assemble(*changes, states)?;
+            } else if let Some(before) = self.watch.position.take() {
+                self.follow(&before, *changes, states)?;
+            } else {
+                self.start(changes.position, states);
             }
             if self.watch.position.as_ref().is_some_and(|position| !position.is_listing()) {
                 self.following_since.get_or_insert(at);
             }
+        } else if let Reply::History(answer) = &reply
+            && let HistoryAnswer::End(end) = **answer
+        {
+            self.on_end(end);
         } else if let Reply::PositionLost(loss) = reply {
+            self.stop_assembling();
             self.count(format!("lost {loss:?}"), 1);
             self.following_since = None;
             let position = self.watch.position.take();
@@ -213,8 +235,13 @@ impl Consumer {
         };
         let is_behind =
             |partition: PartitionId| Some(&position.indexes[partition.index()]) < heads.get(&partition);
-        (position.is_listing() || !position.progress.is_empty() || self.share().any(is_behind))
-            .then(|| format!("a consumer is behind {heads:?}: {:?}", self.watch))
+        (position.is_listing()
+            || !position.progress.is_empty()
+            || self.share().any(is_behind)
+            || self.lacks_mark())
+        .then(|| {
+            format!("a consumer is behind {heads:?}: {:?}, and asks {:?}", self.watch, self.whole_request())
+        })
     }
 
     /// Checks that it has had an event for each acknowledged put among the first operations. It must have caught up since.

@@ -311,6 +311,7 @@ impl MutantNode {
         self.mutate_delta_page(&mut message);
         self.mutate_change_reports(&mut message);
         self.mutate_history_reports(&mut message);
+        self.mutate_for_whole_transactions(&mut message);
         if !self.mutate_for_transactions(to, &mut message) {
             return None;
         }

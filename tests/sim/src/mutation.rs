@@ -119,6 +119,10 @@ pub enum Rule {
     LossesReported,
     ListingContinued,
     RelistedSkipped,
+    WholeAwaitsReads,
+    WholeAwaitsLocks,
+    WholeAwaitsJointParts,
+    WholeAwaitsEnds,
     ChangesNamed,
     JoinsReported,
     ReleaseLogged,
@@ -754,6 +758,33 @@ pub const RULES: [Mutation; 134] = [
         "relisted-skipped",
         "a watch delivers the changes that a new listing includes",
         Scenario::Deltas,
+    ),
+    change_mutation(
+        Rule::WholeAwaitsReads,
+        "whole-awaits-reads",
+        "a transaction has no places where it has only read",
+        Scenario::Transactions,
+    ),
+    change_mutation(
+        Rule::WholeAwaitsLocks,
+        "whole-awaits-locks",
+        "a watermark ignores the locks",
+        Scenario::Transactions,
+    ),
+    Mutation {
+        replicas: Some(5),
+        ..change_mutation(
+            Rule::WholeAwaitsJointParts,
+            "whole-awaits-joint-parts",
+            "each part of a joint entry has only its own place",
+            Scenario::Transactions,
+        )
+    },
+    change_mutation(
+        Rule::WholeAwaitsEnds,
+        "whole-awaits-ends",
+        "a copy counts as consistent from its start",
+        Scenario::Transactions,
     ),
     Mutation {
         needs_watchers: true,

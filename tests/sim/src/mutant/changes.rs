@@ -2,8 +2,12 @@
 
 use super::{MutantNode, Rule};
 use messages::Message;
-use messages::key_watch::{CURSOR_NOW, CURSOR_UNLISTED, EventKind, PositionLoss, WatchReport};
+use messages::history::HistoryAnswer;
+use messages::key_watch::{CURSOR_NOW, CURSOR_UNLISTED, EventKind, PositionLoss, WatchReply, WatchReport};
+use messages::message::AttemptResult;
+use std::sync::Arc;
 use store::history::Cause;
+use store::transaction::places::Role;
 
 impl MutantNode {
     pub(super) fn mutate_history_poll(&self, message: &mut Message) {
@@ -26,6 +30,42 @@ impl MutantNode {
     pub(super) fn mutate_history_reports(&self, message: &mut Message) {
         let Message::HistoryPollReply(reply) = message else { return };
         reply.reports.iter_mut().for_each(|report| self.mutate_history_report(report));
+    }
+
+    pub(super) fn mutate_for_whole_transactions(&self, message: &mut Message) {
+        match message {
+            Message::AttemptReply { result: AttemptResult::History(answer), .. }
+                if self.rule == Rule::WholeAwaitsEnds =>
+            {
+                if let HistoryAnswer::End(end) = &mut **answer {
+                    *end = 0;
+                }
+            }
+            Message::TransactionPollReply(_, sent) => {
+                let mut reply = WatchReply::from((**sent).clone());
+                reply.reports.iter_mut().for_each(|report| self.mutate_places(report));
+                **sent = reply.into();
+            }
+            _ => {}
+        }
+    }
+
+    fn mutate_places(&self, report: &mut WatchReport) {
+        if self.rule == Rule::WholeAwaitsLocks && report.watermark > 0 {
+            report.watermark = report.up_to;
+        }
+        for placed in report.events.iter_mut().filter_map(|event| event.placed.as_mut()) {
+            let is_joint = placed.places.iter().all(|place| place.role != Role::Locks);
+            let kept = placed.places.iter().filter(|place| match self.rule {
+                Rule::WholeAwaitsReads => place.role != Role::Reads,
+                Rule::WholeAwaitsJointParts => {
+                    !is_joint || place.role == Role::Reads || place.partition == report.partition
+                }
+                _ => true,
+            });
+            let places = kept.collect();
+            Arc::make_mut(placed).places = places;
+        }
     }
 
     fn mutate_history_report(&self, report: &mut WatchReport) {

@@ -9,6 +9,7 @@ use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
 use crate::settings::Settings;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::key_watch::Share;
 use messages::{Reply, Request, RequestId};
 use ring::{NodeId, PartitionId, Partitions, Space};
@@ -18,6 +19,8 @@ use store::history::{Rule, Rules, Scope};
 
 /// How often the nodes get the rules, as they would from the ring's own collection.
 const RULES_INTERVAL: Duration = Duration::from_millis(700);
+/// The number of the consumer of whole transactions that is slow.
+const SLOW_WHOLE: usize = 7;
 
 /// The consumers of a run.
 #[derive(Debug)]
@@ -57,7 +60,7 @@ impl Consumers {
             let (events_max, lists) = (draw.pick(&[1, 4, 12, 1000]).unwrap_or(1), draw.chance(700));
             (Consumer::new(partitions, scope, prefixes, share, events_max, lists), None)
         };
-        let all = if has_replicas && settings.has_consumers() {
+        let mut all: Vec<_> = if has_replicas && settings.has_consumers() {
             kinds.into_iter().map(consumer).collect()
         } else {
             Vec::new()
@@ -71,6 +74,17 @@ impl Consumers {
                 Scenario::Salvage | Scenario::Commits | Scenario::Autoscaler
             ),
         };
+        if !all.is_empty() && (settings.scenario.uses_transactions() || settings.scenario == Scenario::Deltas)
+        {
+            for (number, prefixes) in (1..).zip([&[""][..], &[""][..], &["g", "tb1", "tb2", "tl", "tr"][..]])
+            {
+                let (events_max, lists) = (draw.pick(&[1, 4, 1000]).unwrap_or(1), draw.chance(500));
+                let consumer =
+                    Consumer::new(partitions, Scope::Keys, prefixes, Share::ALL, events_max, lists);
+                let own_draw = SimRng::new(settings.seed ^ (number << 48), RngStream::Consumers);
+                all.push((consumer.of_whole_transactions(own_draw), None));
+            }
+        }
         let rules = Rules {
             revision: 1,
             all: vec![generous_rule(Scope::Keys, 1), generous_rule(Scope::Collections, 1)],
@@ -133,6 +147,11 @@ impl<M: Machine> Run<M> {
             let nodes: Vec<NodeId> = self.cluster.processes().map(|p| p.me.id).collect();
             *node = if draw.chance(500) { nodes.first().copied() } else { draw.pick(&nodes) };
         }
+        let process = self.cluster.processes().find(|p| Some(p.me.id) == *node);
+        let level = process.and_then(|p| p.machine.core()).map(dht::DhtNode::feature_level);
+        if !consumer.prepare_for(level.is_some_and(|level| level.has(Capability::WholeTransactions))) {
+            *node = None;
+        }
         match node {
             Some(node) => drop(open.insert(self.cluster.request(*node, consumer.request())?, number)),
             None => self.cluster.schedule(POLL_INTERVAL, SimTimer::Consumer(number)),
@@ -170,9 +189,13 @@ impl<M: Machine> Run<M> {
         else {
             return;
         };
-        // The first two are slow, and now and then absent, so the others leave them behind.
+        // Three are slow, and now and then absent, so the others leave them behind.
         let mut pause = Duration::ZERO;
-        if number < 2 && self.is_loading {
+        let is_slow = number < 2
+            || consumer.is_of_whole_transactions()
+                && number == SLOW_WHOLE
+                && matches!(reply, Some(Reply::KeyChanges(_)));
+        if is_slow && self.is_loading {
             pause = if draw.chance(50) { draw.millis(1000, 6000) } else { draw.millis(0, 300) };
         }
         let is_cut_off =
@@ -220,6 +243,13 @@ impl<M: Machine> Run<M> {
             .all
             .iter()
             .find_map(|(c, _)| c.check_acknowledged(&self.history, operations).err());
-        self.consumers.failure.take().or(missed).map_or(Ok(()), |text| violated("changes", text))
+        if let Some(text) = self.consumers.failure.take().or(missed) {
+            return violated("changes", text);
+        }
+        // After a restore or a salvage, the versions in a copy no longer say which transactions it has.
+        let is_replaced = self.clients.has_recovered() || self.consumers.excuses.was_salvaged;
+        let txns = if is_replaced { &[][..] } else { self.clients.txns() };
+        let wrong = self.consumers.all.iter().find_map(|(consumer, _)| consumer.check_marks(txns).err());
+        wrong.map_or(Ok(()), |text| violated("whole transactions", text))
     }
 }

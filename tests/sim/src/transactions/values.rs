@@ -34,7 +34,7 @@ pub(super) fn item(key: &Key) -> Key {
     Key::new(&[b"c", &key.as_bytes()[1..]].concat())
 }
 
-pub(super) fn is_item(key: &Key) -> bool {
+pub(crate) fn is_item(key: &Key) -> bool {
     key.as_bytes().starts_with(b"c")
 }
 
@@ -73,11 +73,11 @@ pub(super) fn decode_writes(key: &Key, value: &Value) -> (Vec<u64>, i64) {
 }
 
 /// Whether the workload deletes this key, in which case its absence identifies no write.
-pub(super) fn is_deletable(key: &Key) -> bool {
+pub(crate) fn is_deletable(key: &Key) -> bool {
     key.as_bytes().get(1) == Some(&b'd') || is_expiring(key)
 }
 
-pub(super) fn read_of(key: &Key, value: Option<&Value>, version: u64) -> Read {
+pub(crate) fn read_of(key: &Key, value: Option<&Value>, version: u64) -> Read {
     let is_list = key.as_bytes().get(1) == Some(&b'l');
     let writes = value.map(|v| decode_writes(key, v).0).unwrap_or_default();
     let list = is_list.then(|| writes.iter().rev().copied().collect());

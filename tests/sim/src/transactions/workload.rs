@@ -293,6 +293,11 @@ impl TxClients {
         }
     }
 
+    /// Whether the ring was restored, salvaged or replaced.
+    pub(crate) fn has_recovered(&self) -> bool {
+        self.recovered_at.is_some()
+    }
+
     /// All finished transactions.
     pub fn txns(&self) -> &[RecordedTx] {
         &self.txns

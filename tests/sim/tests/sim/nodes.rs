@@ -72,4 +72,5 @@ mod txn_outages;
 mod txn_support;
 mod versions;
 mod wakeups;
+mod whole_transactions;
 mod yielding;

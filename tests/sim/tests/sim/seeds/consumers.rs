@@ -6,10 +6,17 @@ use std::ops::Range;
 
 /// Runs seeds with consumers, and checks that those have met all that is `expected`.
 fn consume(seeds: Range<u64>, profile: Profile, scenario: Scenario, storage: Storage, expected: &[&str]) {
+    consume_with(seeds, (profile, scenario, storage), 3, expected);
+}
+
+/// With five replicas, all partitions can share one log.
+fn consume_with(seeds: Range<u64>, kind: (Profile, Scenario, Storage), replicas: u8, expected: &[&str]) {
+    let (profile, scenario, storage) = kind;
     let mut counts = ConsumerCounts::new();
     for seed in seeds {
-        let drawn =
-            Settings::draw(seed, profile, scenario, 5, 200).with_replicas(Some(3)).with_storage(storage);
+        let drawn = Settings::draw(seed, profile, scenario, 5, 200)
+            .with_replicas(Some(replicas))
+            .with_storage(storage);
         let settings = Settings { adds_consumers: true, ..drawn };
         let outcome = run_nodes(&settings, false);
         assert_eq!(outcome.violation, None, "{}", settings.replay_command());
@@ -75,7 +82,7 @@ fn a_salvage_and_a_restore_end_the_watches() {
 fn a_marked_copy_has_whole_transactions_with_and_without_joint_entries() {
     let expected = ["marked batches", "unmarked batches"];
     for replicas in [3, 5] {
-        consume_with(4..5, (Profile::Crash, Scenario::Transactions, Storage::Memory), replicas, &expected);
+        consume_with(4..7, (Profile::Crash, Scenario::Transactions, Storage::Memory), replicas, &expected);
     }
 }
 
@@ -87,7 +94,7 @@ fn a_marked_copy_has_whole_transactions_through_moves_resumes_trims_and_an_upgra
     for replicas in [3, 5] {
         for storage in [Storage::Durable, Storage::Upgrade] {
             consume_with(
-                2..5,
+                1..7,
                 (Profile::Crash, Scenario::Transactions, storage),
                 replicas,
                 &["marked batches"],

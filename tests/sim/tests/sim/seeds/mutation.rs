@@ -73,6 +73,9 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "watermark-below-locks" | "locked-keys-sent" | "names-listed" => &["deltas"],
         "changes-complete" | "changes-once" | "changes-ordered" | "expiries-delivered" => &["changes"],
         "gaps-reported" | "losses-reported" | "listing-continued" | "relisted-skipped" => &["changes"],
+        "whole-awaits-reads" | "whole-awaits-locks" | "whole-awaits-joint-parts" | "whole-awaits-ends" => {
+            &["whole transactions"]
+        }
         "changes-named" => &["watches"],
         "ages-true" | "freshness-by-quorum" => &["stale reads"],
         "batch-synced" | "own-vote-synced" => &["synced quorum"],
@@ -164,9 +167,20 @@ fn each_broken_rule_of_transactions_is_detected_by_the_check_for_it() {
 #[test]
 #[ignore = "slow, but in the gate"]
 fn each_broken_rule_of_watches_makes_the_events_differ_from_the_applied_writes() {
-    let rules = RULES.iter().filter(|rule| rule.needs_consumers);
+    let rules = RULES.iter().filter(|rule| rule.needs_consumers && !rule.name.starts_with("whole-"));
     let first_seed = |name| if name == "losses-reported" { 48 } else { 1 };
     assert_detected(&rules.map(|rule| (rule.name, first_seed(rule.name))).collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn each_broken_rule_of_whole_transactions_marks_an_inconsistent_copy() {
+    assert_detected(&[
+        ("whole-awaits-reads", 1),
+        ("whole-awaits-locks", 1),
+        ("whole-awaits-joint-parts", 1),
+        ("whole-awaits-ends", 1),
+    ]);
 }
 
 #[test]
