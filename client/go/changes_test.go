@@ -159,3 +159,24 @@ func TestABatchTakesNoMoreAfterAPartialRevisionOrBeyondItsBytes(t *testing.T) {
 	partial.isSealed, merged = true, one
 	equal(t, []bool{merged.merge(partial, 9), merged.merge(changeBatch{}, 9)}, []bool{true, false})
 }
+
+func TestWholeTransactionsComeTogetherAndNoMergeHidesTheMark(t *testing.T) {
+	t.Parallel()
+	kv := connect(t, Config{Endpoints: ownRing(t, 1).endpoints()})
+	ok(kv.KeepHistory(ctx, HistoryRule{Prefix: "k/", Retention: time.Hour}))
+	w := must(kv.WatchChanges(within(t, patience), ChangeQuery{Prefix: "k/", WholeTransactions: true, Limit: 1}))
+	defer w.Close()
+	for !must(w.Next()).IsConsistent {
+	}
+	for round := 0; round < 5; round++ {
+		must(kv.Commit(ctx, OpAdd("k/a", -1), OpAdd("k/b", 2), OpAdd("k/c", -1), OpAdd("other", 1)))
+	}
+	for transactions := 0; transactions < 5; {
+		if batch := must(w.Next()); len(batch.Events) > 0 {
+			equal(t, []any{len(batch.Events), batch.IsConsistent}, []any{3, true})
+			transactions++
+		}
+	}
+	marked := changeBatch{Changes: Changes{IsConsistent: true}}
+	equal(t, []bool{marked.merge(changeBatch{}, 9), marked.merge(marked, 9)}, []bool{false, true})
+}

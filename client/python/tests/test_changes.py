@@ -185,6 +185,23 @@ class Changes(Case):
             shared_ring().call("collections/delete_collection", collection=old.name)
             self.assertEqual(described(1), [("clear", old.name, "", None)])
 
+    def test_whole_transactions_come_together_and_say_when_a_copy_is_consistent(self):
+        self.keep()
+        self.count_up(1)
+        copy, start = {}, {"with_values": True}
+        for rounds in (4, 7):
+            with self.kv.watch_changes(self.p, whole_transactions=True, limit=3, **start) as watch:
+                self.count_up(3)
+                for batch in watch:
+                    copy.update((event.key, event.value) for event in batch.events)
+                    if batch.is_consistent:
+                        self.assertEqual((len(copy), len(set(copy.values()))), (20, 1))
+                        if rounds in copy.values():
+                            break
+            start = {"position": batch.position}
+        with self.fails(kvnode.RejectedError, "KV-REQ-001"):
+            self.kv.watch_changes(self.p, whole_transactions=True, share=(1, 2))
+
     def test_a_start_that_could_skip_changes_is_refused(self):
         self.keep()
         for wrong in ({"position": ""}, {"position": []}, {"position": "AA==", "with_values": True}, {"share": (0, 0)}):

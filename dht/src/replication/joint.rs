@@ -52,6 +52,7 @@ impl JointRequest {
 }
 
 /// What is to be done with a request.
+#[expect(clippy::large_enum_variant, reason = "the large one is the usual one, and would need an allocation")]
 enum Step {
     Propose(JointParts),
     Wait,

@@ -10,6 +10,7 @@ mod order_and_usage;
 mod revisions;
 mod undo;
 mod watch;
+mod whole_transactions;
 
 use crate::common::folder::on_terminal;
 use crate::common::launch::{self, kvnode};

@@ -27,6 +27,7 @@ mod version_5;
 mod version_6;
 mod version_7;
 mod version_8;
+mod whole_transactions;
 mod witnesses;
 
 use bytes::{Bytes, BytesMut};
@@ -143,6 +144,13 @@ fn the_messages_of_shared_logs_keep_their_bytes_and_are_not_sent_to_the_previous
     let samples = shared_logs::all();
     assert!(samples.iter().all(|(_, message)| !Protocol::V9.carries(message)));
     assert_frames("shared-log", &samples);
+}
+
+#[test]
+fn the_messages_of_whole_transactions_keep_their_bytes_and_are_not_sent_to_the_previous_release() {
+    let samples = whole_transactions::all();
+    assert!(samples.iter().all(|(_, message)| !Protocol::V9.carries(message)));
+    assert_frames("whole-transactions", &samples);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::expect_at;
 use crate::common::faulty::FaultyNode;
 use crate::common::launch::{self, Requests, TIMEOUT};
 use client::{ChangeBatch, ChangeWatch, Client, Error, Operation, Value, WatchChanges};
+use futures_util::future::join_all;
 use harness::process::Node;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -61,20 +62,19 @@ async fn a_copy_is_balanced_whenever_it_is_marked_through_a_listing_and_resumes(
         let nodes = [launch::node_with(&[flag])];
         let kv = keeping(&nodes).await;
         transfer(kv.clone(), 0..6).await;
-        let writers =
-            [0, 1, 2].map(|first| tokio::spawn(transfer(kv.clone(), (6 + first..TRANSFERS).step_by(3))));
+        let writers = [0, 1, 2].map(|first| transfer(kv.clone(), (6 + first..TRANSFERS).step_by(3)));
         let (mut ledger, mut watch) =
             (Ledger::default(), whole(&kv).with_values().limit(4).start().await.unwrap());
-        let mut batches = 0_usize;
-        while !ledger.apply(next(&mut watch).await, TRANSFERS) {
-            batches += 1;
-            if batches.is_multiple_of(5) {
-                watch = whole(&kv).limit(4).resume([watch.position()]).start().await.unwrap();
+        let consumer = async {
+            let mut batches = 0_usize;
+            while !ledger.apply(next(&mut watch).await, TRANSFERS) {
+                batches += 1;
+                if batches.is_multiple_of(5) {
+                    watch = whole(&kv).limit(4).resume([watch.position()]).start().await.unwrap();
+                }
             }
-        }
-        for writer in writers {
-            writer.await.unwrap();
-        }
+        };
+        tokio::join!(join_all(writers), consumer);
         let page = nodes[0].http("GET", "/metrics", &[], "").body;
         assert!(
             page.contains("kvnode_watches_inconsistent ") && page.contains("kvnode_watch_buffer_bytes "),
@@ -90,18 +90,18 @@ async fn a_copy_is_balanced_whenever_it_is_marked_while_a_node_is_killed() {
     let nodes = launch::ring::<3>();
     let kv = keeping(&nodes).await;
     let (mut ledger, mut watch) = (Ledger::default(), whole(&kv).start().await.unwrap());
-    let writers = [0, 1, 2].map(|first| tokio::spawn(transfer(kv.clone(), (first..TRANSFERS).step_by(3))));
+    let writers = [0, 1, 2].map(|first| transfer(kv.clone(), (first..TRANSFERS).step_by(3)));
     let [first, _second, _third] = nodes;
     let mut first = Some(first);
-    while !ledger.apply(next(&mut watch).await, TRANSFERS) {
-        if ledger.0.get("w/count").is_some_and(|count| *count > 40) {
-            drop(first.take());
+    let consumer = async {
+        while !ledger.apply(next(&mut watch).await, TRANSFERS) {
+            if ledger.0.get("w/count").is_some_and(|count| *count > 40) {
+                drop(first.take());
+            }
         }
-    }
+    };
+    tokio::join!(join_all(writers), consumer);
     assert!(first.is_none());
-    for writer in writers {
-        writer.await.unwrap();
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,7 +151,7 @@ fn the_command_continues_an_ordinary_position_and_prints_the_mark() {
     );
 
     let position = line["position"].as_str().unwrap();
-    expect_at(&node, &["watch", "w/", "--position", position], 4, "it is from a watch of whole transactions");
+    expect_at(&node, &["watch", "w/", "--position", position], 2, "it is from a watch of whole transactions");
     expect_at(&node, &["watch", "w/", "--whole-transactions"], 2, "--every-change");
     expect_at(
         &node,

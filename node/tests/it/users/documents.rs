@@ -57,6 +57,19 @@ async fn a_watch_of_every_change_has_only_the_keys_that_its_user_may_read() {
     assert_eq!(keys, ["r/1", "w/1"]);
     let position = root.watch_changes("").start().await.unwrap().position().to_vec();
     assert!(shop.watch_changes("").resume([position]).start().await.is_err());
+    // Of a transaction, it gets the keys that it may read, together.
+    let mut watch = shop.watch_changes("").whole_transactions().start().await.unwrap();
+    let add = |key| client::Operation::add_on_number(key, &Value::int(1));
+    root.commit(&["r/1", "s/hidden", "w/1"].map(add)).await.unwrap();
+    let batch = loop {
+        let batch = watch.next().await.unwrap();
+        if !batch.events.is_empty() {
+            break batch;
+        }
+    };
+    let mut keys = Vec::from_iter(batch.events.into_iter().map(|event| event.key));
+    keys.sort();
+    assert_eq!(keys, ["r/1", "w/1"]);
     // A prefix of plain keys grants no collection.
     for denied in [["watch", "s/", "--every-change"], ["watch", "r/", "--collections"]] {
         assert_eq!(ring.client(&ring.shop, &denied).0, Some(7), "{denied:?}");
