@@ -2,17 +2,15 @@
 //!
 //! Invariant: the position covers exactly the events that have been returned, and a new stream starts there.
 
-use crate::attempts::Effect;
 use crate::find::{Filter, documents, optional_value};
 use crate::route::Target;
-use crate::stream::{HEDGE_DELAY, Stream};
+use crate::stream::Stream;
 use crate::{Client, Error, Value};
 use prost::Message;
 use proto::v1;
 pub use proto::v1::change_event::{Action as ChangeAction, Cause as ChangeCause};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::Status;
 
 const LIMIT_DEFAULT: usize = 1000;
 /// Responses are merged into one batch up to this size.
@@ -184,23 +182,18 @@ impl ChangeWatch {
             (self.request.positions, self.request.with_values) = (vec![self.position.clone().into()], false);
         }
         let request = &self.request;
-        let call = |channel| async move {
-            let mut messages = documents(channel).watch_changes(request.clone()).await?.into_inner();
-            let first = messages
-                .message()
-                .await?
-                .ok_or_else(|| Status::unavailable("the watch ended before it began"))?;
-            Ok((first, messages))
-        };
-        let ((first, messages), node) =
-            self.client.run_hedged(HEDGE_DELAY, Target::Near, Effect::Read, call).await?;
+        let call = |channel| async move { documents(channel).watch_changes(request.clone()).await };
+        let (first, stream) = Stream::open(&self.client, Target::Near, None, call).await?;
         if first.position.is_empty() {
-            return Err(Error::malformed_response(&node.address, "a watch has begun without a position"));
+            return Err(Error::malformed_response(stream.endpoint(), "a watch has begun without a position"));
         } else if self.request.whole_transactions && first.is_consistent.is_none() {
-            return Err(Error::unknown_option("the node cannot deliver whole transactions", &node.address));
+            return Err(Error::unknown_option(
+                "the node cannot deliver whole transactions",
+                stream.endpoint(),
+            ));
         }
         (self.position, self.made_at) = (first.position.to_vec(), Instant::now());
-        self.stream = Some(Stream::new(&self.client, node, messages));
+        self.stream = Some(stream);
         Ok(())
     }
 

@@ -3,14 +3,12 @@
 //! Invariant: a new stream starts at a position whose events have all been returned, so a state may repeat,
 //! but none is missed.
 
-use crate::attempts::Effect;
 use crate::find::{Filter, documents, optional_value};
 use crate::route::Target;
-use crate::stream::{HEDGE_DELAY, Stream, cannot_continue};
+use crate::stream::{Stream, cannot_continue};
 use crate::{Client, Entry, Error};
 use proto::v1;
 use std::collections::BTreeMap;
-use tonic::Status;
 
 /// Where a watch of plain keys starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,20 +128,12 @@ impl KeyWatch {
             return Err(cannot_continue(endpoint, "its listing was interrupted", cause, "start it again"));
         }
         let request = &self.request;
-        let call = |channel| async move {
-            let mut messages = documents(channel).watch_keys(request.clone()).await?.into_inner();
-            let first = messages
-                .message()
-                .await?
-                .ok_or_else(|| Status::unavailable("the watch ended before it began"))?;
-            Ok((first, messages))
-        };
-        let ((first, messages), node) =
-            self.client.run_hedged(HEDGE_DELAY, Target::Near, Effect::Read, call).await?;
+        let call = |channel| async move { documents(channel).watch_keys(request.clone()).await };
+        let (first, stream) = Stream::open(&self.client, Target::Near, None, call).await?;
         self.request.position = first.position;
         self.has_reach_changed = self.partitions_unreachable != first.partitions_unreachable;
         self.partitions_unreachable = first.partitions_unreachable;
-        self.stream = Some(Stream::new(&self.client, node, messages));
+        self.stream = Some(stream);
         Ok(())
     }
 

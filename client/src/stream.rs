@@ -1,20 +1,23 @@
 //! A watch's stream at one node, which is abandoned when that node fails or falls silent.
 
 use crate::Client;
+use crate::attempts::Effect;
+use crate::channel::Channel;
 use crate::error::{Detail, Error, failed};
 use crate::link::timeout_moving;
 use crate::pool::Node;
 use crate::pool::probe::Probe;
+use crate::route::Target;
 use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// How long a node may take to open a stream before another one is tried too.
-pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// Nodes send progress every few seconds. A stream that is silent for this long is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The pause before reconnecting: a node that stops may close its port a moment after its watches.
@@ -32,9 +35,31 @@ pub(crate) struct Stream<T> {
 }
 
 impl<T> Stream<T> {
-    pub(crate) fn new(client: &Client, node: Arc<Node>, messages: Streaming<T>) -> Stream<T> {
+    /// Opens a stream at the first node that responds, and returns its first message too.
+    pub(crate) async fn open<A: Future<Output = Result<Response<Streaming<T>>, Status>>>(
+        client: &Client,
+        target: Target<'_>,
+        hedge_delay: Option<Duration>,
+        call: impl Fn(Channel) -> A,
+    ) -> Result<(T, Stream<T>), Error> {
+        let begin = |channel| {
+            let response = call(channel);
+            async move {
+                let mut messages = response.await?.into_inner();
+                let first = messages.message().await?;
+                Ok((first.ok_or_else(|| Status::unavailable("the watch ended before it began"))?, messages))
+            }
+        };
+        let delay = hedge_delay.unwrap_or(HEDGE_DELAY);
+        let ((first, messages), node) = client.run_hedged(delay, target, Effect::Read, begin).await?;
         let (stalls, probe) = (node.stalls(), client.can_fail_over().then(|| node.probe()));
-        Stream { messages, peeked: None, node, last_message: Instant::now(), stalls, _probe: probe }
+        let stream =
+            Stream { messages, peeked: None, node, last_message: Instant::now(), stalls, _probe: probe };
+        Ok((first, stream))
+    }
+
+    pub(crate) fn endpoint(&self) -> &str {
+        &self.node.address
     }
 
     /// The next message and its node. If the stream has ended and another may be opened, it empties `slot`. Cancel safe.

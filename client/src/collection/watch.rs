@@ -8,15 +8,13 @@
 
 use super::range::{Item, Span};
 use super::{Collection, CollectionsClient};
-use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::find::Filter;
 use crate::route::Target;
-use crate::stream::{HEDGE_DELAY, Stream};
+use crate::stream::Stream;
 use proto::v1;
 use ring::RingId;
-use tonic::Status;
 
 /// What one revision has changed in the span of a watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -86,28 +84,18 @@ impl Watch {
 
     async fn connect(&mut self) -> Result<(), Error> {
         let Collection { client, name, hedge_delay } = &self.collection;
-        let request = v1::WatchRequest {
+        let request = &v1::WatchRequest {
             collection: name.to_string(),
             span: Some(self.span.0.clone()),
             from: self.next,
             shows_before: self.shows_before,
             filter: self.filter.clone().map(|filter| filter.0),
         };
-        let call = |channel: Channel| {
-            let request = request.clone();
-            async move {
-                let mut service = CollectionsClient::new(channel).max_decoding_message_size(usize::MAX);
-                let mut messages = service.watch(request).await?.into_inner();
-                let Some(first) = messages.message().await? else {
-                    return Err(Status::unavailable("the watch ended before it began"));
-                };
-                Ok((first.revision, first.ring.parse::<RingId>().ok(), messages))
-            }
+        let call = |channel: Channel| async move {
+            CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).watch(request.clone()).await
         };
-        let opened = client
-            .run_hedged(hedge_delay.unwrap_or(HEDGE_DELAY), Target::Leader(name), Effect::Read, call)
-            .await;
-        let ((revision, ring, messages), node) = opened.map_err(|e| match e.detail() {
+        let opened = Stream::open(client, Target::Leader(name), *hedge_delay, call).await;
+        let (first, stream) = opened.map_err(|e| match e.detail() {
             // The ring accepted this position before.
             Some(refusal) if refusal.code == errors::REVISION_FUTURE.code && self.reached > 0 => {
                 history_gone(
@@ -117,20 +105,19 @@ impl Watch {
             }
             _ => e,
         })?;
+        let (revision, ring) = (first.revision, first.ring.parse::<RingId>().ok());
         if let (Some(old), Some(new)) = (self.ring, ring)
             && old != new
         {
-            return Err(history_gone(
-                &node.address,
-                format!("the watch began in ring {old}, and this is ring {new}"),
-            ));
+            let cause = format!("the watch began in ring {old}, and this is ring {new}");
+            return Err(history_gone(stream.endpoint(), cause));
         }
         if revision < self.reached {
             let cause = format!("the collection went back from revision {} to {revision}", self.reached);
-            return Err(history_gone(&node.address, cause));
+            return Err(history_gone(stream.endpoint(), cause));
         }
         (self.ring, self.reached, self.next) = (self.ring.or(ring), revision, self.next.max(revision + 1));
-        self.stream = Some(Stream::new(client, node, messages));
+        self.stream = Some(stream);
         Ok(())
     }
 
