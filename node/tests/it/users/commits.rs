@@ -115,3 +115,23 @@ async fn a_user_lists_only_what_it_may_read_and_reserves_only_what_it_may_write(
     let ((), (_, response)) = tokio::join!(write("job/2"), commit_later);
     assert_eq!(response["committed"], true, "{response}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn an_addition_needs_write_permission_for_its_key() {
+    let ring = NodeWithUsers::start();
+    let token = ring.add_user(&["till", "--write", "own/", "--read", "shared/"]);
+    let kv = ring.connect(&token).await;
+    let one = &client::Value::int(1);
+    for (collection, key, is_allowed) in
+        [(None, "shared/n", false), (Some("c"), "own/m", false), (None, "own/m", true)]
+    {
+        let body = |tx: client::Transaction| async move {
+            tx.incr("own/n", one).await?;
+            collection.map_or_else(|| tx.clone(), |name| tx.collection(name)).incr(key, one).await
+        };
+        let code = kv.transaction(body).await.err().map(|error| error.detail().unwrap().code.clone());
+        assert_eq!(code.as_deref(), (!is_allowed).then_some("KV-ACC-003"), "{key}");
+        assert_eq!(kv.get("own/n").await.unwrap().is_some(), is_allowed, "{key}");
+    }
+}
