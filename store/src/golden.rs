@@ -10,6 +10,7 @@ mod level_3;
 mod level_4;
 mod level_5;
 mod level_6;
+mod listings;
 mod named_sessions;
 mod places;
 mod standby;

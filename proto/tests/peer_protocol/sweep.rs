@@ -10,6 +10,7 @@ use messages::cut::{
     ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
 use messages::find::Found;
+use messages::listed::{ListedRange, RangeCheck, RangeReservation, ReadPoints, ScanRole};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::options::Options;
 use messages::partition_set::PartitionSet;
@@ -17,8 +18,10 @@ use messages::previous_scans::{SweepPage, SweepQuery, SweepReply, SweepRequest, 
 use messages::scan::{At, Folders, Order, Scan, ScanPage, ScanPlan, ScanSpace, Shows};
 use messages::stale::{StaleAnswer, StaleData, StaleTarget};
 use messages::sweep::{ScanReply, ScanRequest};
+use messages::tx::Turn;
 use ring::PartitionId;
 use store::collection::{KeyRange, PageBudget};
+use store::transaction::commit_id::ReadPoint;
 use store::usage::Usage;
 use store::{TxId, Value};
 
@@ -84,7 +87,22 @@ pub(crate) fn scans() -> Vec<(String, Message)> {
         Box::new((KeyRange::all(), (7, 1, key("k")))),
         PageBudget { keys_max: 6, bytes_max: 7 },
     );
+    let with_role =
+        |role| of_all(Scan { role: Some(role), ..scan(ScanSpace::Plain, Shows::Count, At::Current) });
+    let (span, turn) = (KeyRange::prefix(b"p"), Turn { started_us: 1, clock_us: 2, duration_ms: 3 });
+    let read_points = vec![(PartitionId(0), ReadPoint { recovery_id: 0, version: 6 })];
+    let points = ReadPoints::earliest(read_points.clone());
+    let ranges = vec![ListedRange { asked: KeyRange::all(), passed: span.clone(), points }];
+    let check = RangeCheck {
+        ranges,
+        tx: Some(TxId { partition: PartitionId(4), session: 1, seq: 7 }),
+        started_us: 8,
+    };
+    let listed = ScanReply { page: ScanPage { read_points, ..ScanPage::default() }, ..ScanReply::default() };
     let samples = [
+        ("listing", with_role(ScanRole::Listing(Some(RangeReservation { span, turn }.into())))),
+        ("check", with_role(ScanRole::Check(check.into()))),
+        ("read-points", Message::ScanReply(Options(()), Box::new(listed))),
         ("revisions", attempt(PartitionOp::Query(key("c"), revisions))),
         ("plain", of_all(scan(ScanSpace::Plain, Shows::Count, At::Current))),
         ("usage", of_all(scan(ScanSpace::Plain, Shows::Usage, At::Current))),
