@@ -1,7 +1,7 @@
 //! Collections: ordered keys with leases and an MVCC history.
 
 mod edit;
-mod history;
+mod key_versions;
 mod lease;
 mod lock;
 mod operations;
@@ -10,7 +10,7 @@ mod revisions;
 mod watch;
 
 pub use edit::{Compare, Edit, Edited, Outcome};
-pub use history::{History, UndoOptions};
+pub use key_versions::{History, UndoOptions};
 pub use lease::Lease;
 pub use lock::{Blocker, Leadership, Lock};
 pub use range::{Item, Page, Range, Span};

@@ -3,8 +3,8 @@
 
 pub mod discovery;
 pub mod health;
-pub mod history;
 pub mod json;
+pub mod key_costs;
 pub mod lease_ids;
 pub mod location;
 pub mod locks;

@@ -5,7 +5,7 @@ use proto::v1::{Member, StatusResponse};
 use serde_json::{Value as Json, json};
 use service::overview::{Cause, Overview};
 use service::sampler::is_alive;
-use telemetry::history::MetricsHistory;
+use telemetry::samples::MetricsHistory;
 
 pub(super) fn health_json(overview: &Overview) -> Json {
     let cause = |c: &Cause| json!({ "kind": c.kind, "severity": c.severity.name(), "text": c.text, "consequences": c.consequences });

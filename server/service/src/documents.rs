@@ -4,9 +4,9 @@
 
 mod change_watch;
 mod given_keys;
-mod history;
 mod history_rules;
 mod key_cursor;
+mod key_versions;
 mod key_watch;
 mod move_prefix;
 mod plain_history;

@@ -12,9 +12,9 @@ use messages::{Reply, Request};
 use proto::v1::{Member, Resources, Sample};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use telemetry::history::{NODES_MAX, SAMPLE_INTERVAL, with_local_times};
 use telemetry::moment::Moment;
 use telemetry::recent::ActivityReport;
+use telemetry::samples::{NODES_MAX, SAMPLE_INTERVAL, with_local_times};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -4,11 +4,11 @@
 
 pub mod disk;
 pub mod event_feed;
-pub mod history;
 pub mod hot_keys;
 pub mod latency;
 pub mod logging;
 pub mod metrics;
 pub mod moment;
 pub mod recent;
+pub mod samples;
 pub mod traces;

@@ -8,7 +8,7 @@
 //! A lease is *revived* if it had ended and the restore brings it back. It keeps its keys, but a commit that
 //! requires the lease to be held is refused, because its holder had already lost it.
 
-use super::history::KeyTotals;
+use super::key_history::KeyTotals;
 use super::lease::REVIVED;
 use super::{Collection, CollectionItem, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;

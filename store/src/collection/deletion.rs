@@ -15,7 +15,7 @@
 //! 3. The other tombstones share one sub-revision. Their events are thus in key order, as those of an
 //!    immediate deletion are.
 
-use super::history::{DeletedKeys, Deletion, KeyTotals};
+use super::key_history::{DeletedKeys, Deletion, KeyTotals};
 use super::write::{Observer, PendingRevision};
 use super::{Collection, IMMEDIATE_KEYS_MAX, KeyRange, LeaseId};
 use crate::key::Key;

@@ -13,7 +13,7 @@
 //!   single reply.
 //! - `revision_part` instead returns a revision's keys in several replies, and keeps no state between them.
 
-use super::history::JOINT_BIT;
+use super::key_history::JOINT_BIT;
 use super::revision_log::ChangedKey;
 use super::{Collection, CollectionItem, IMMEDIATE_KEYS_MAX, KeyEvent, RevisionEvents, StoreError};
 use crate::key::Key;

@@ -5,7 +5,7 @@
 //! 1. The prediction holds for every branch, so it does not depend on the keys that the edit only compares.
 //! 2. The work is bounded. An edit that would take more counts as one that grows.
 
-use super::history::{KeyTotals, VERSION_BYTES};
+use super::key_history::{KeyTotals, VERSION_BYTES};
 use super::update::PlannedUpdates;
 use super::{Collection, CollectionEdit, KEY_BYTES, LeaseId, Op, RangeEnd, Txn, Update, VersionRef};
 use crate::key::Key;

@@ -8,7 +8,7 @@
 //! log of revisions (`changes`). Watches read that log from the compaction revision on. Purges use its
 //! earlier part to find the replaced versions and tombstones that they have to free.
 
-use super::history::KeyTotals;
+use super::key_history::KeyTotals;
 use super::revision_log::ChangedKey;
 use super::write::Unobserved;
 use super::{Collection, CollectionMetadata, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};

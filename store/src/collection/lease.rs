@@ -1,7 +1,7 @@
 //! The state of one lease: a TTL that a client renews, and whose end deletes the keys that are attached to
 //! it.
 
-use super::history::KeyTotals;
+use super::key_history::KeyTotals;
 use crate::record::Index;
 
 /// The value of [`Lease::granted`] for a *revived* lease: one that had ended, and that a restore from a backup has brought back.

@@ -9,7 +9,7 @@
 //! (see `deletion`). Until their tombstones are stored, the collection `is_deleting`, and those keys stay in
 //! `attachments`, the set of all pairs of a lease and its key.
 
-use super::history::DeletedKeys;
+use super::key_history::DeletedKeys;
 use super::write::{Observer, PendingRevision};
 use super::{Collection, IMMEDIATE_KEYS_MAX, Lease, LeaseId};
 use crate::key::Key;

@@ -6,7 +6,7 @@
 //!
 //! The summaries still count the keys of a deferred deletion until its tombstones are stored.
 
-use super::history::{Deletion, Histories};
+use super::key_history::{Deletion, Histories};
 use super::{Collection, KeyRange, KeyVersion, VersionRef};
 use crate::key::Key;
 use crate::packed_map::{Cursor, Direction, Passed, Summary};

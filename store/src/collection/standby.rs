@@ -3,7 +3,7 @@
 //! A standby keeps no history in a collection: each key has exactly one version, and a removal leaves neither
 //! a tombstone nor an event for watchers.
 
-use super::history::KeyTotals;
+use super::key_history::KeyTotals;
 use super::lease::REVIVED;
 use super::{Collection, CollectionItem, KEY_BYTES, LeaseId};
 use crate::key::Key;

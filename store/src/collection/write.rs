@@ -4,7 +4,7 @@
 //! Every put and deletion of a collection ends here. An edit creates a `PendingRevision`, calls `write` or
 //! `delete` for each key, and then `commit_revision`.
 
-use super::history::{JOINT_BIT, KeyTotals};
+use super::key_history::{JOINT_BIT, KeyTotals};
 use super::revision_log::ChangedKey;
 use super::{Collection, KEY_BYTES, KeyVersion, Lease, LeaseId, VersionRef};
 use crate::key::Key;

@@ -8,7 +8,7 @@ use crate::volume::Volume;
 use crate::workload::Load;
 use harness::Res;
 use harness::poll::{ensure, until};
-use sim::history::{ClientOutcome, History};
+use sim::client_history::{ClientOutcome, History};
 use sim::order;
 use sim::rng::{RngStream, SimRng};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@
 
 use client::{Client, Error, Outcome as ErrorOutcome};
 use ring::Time;
-use sim::history::{ClientAction, ClientOutcome, History};
+use sim::client_history::{ClientAction, ClientOutcome, History};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use store::{Change, ChangeRefusal, Data, Key, Value};

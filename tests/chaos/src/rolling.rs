@@ -6,7 +6,7 @@ use crate::recorder::{Recorder, attempt, failed};
 use client::Client;
 use harness::process::CLIENT_PORT;
 use harness::{Res, http};
-use sim::history::ClientAction;
+use sim::client_history::ClientAction;
 use sim::order;
 use sim::rng::{RngStream, SimRng};
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@
 
 use crate::endpoint::{NodeEndpoint, NodeEndpoints};
 use crate::recorder::{Recorder, perform};
-use sim::history::{ClientAction, ClientOutcome};
+use sim::client_history::{ClientAction, ClientOutcome};
 use sim::rng::{RngStream, SimRng};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

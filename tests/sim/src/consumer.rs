@@ -11,7 +11,7 @@ pub(crate) mod applied;
 mod copy;
 mod whole;
 
-use crate::history::{ClientAction, ClientOutcome, History};
+use crate::client_history::{ClientAction, ClientOutcome, History};
 use applied::{AppliedStates, Data};
 use copy::Step;
 use messages::history::HistoryAnswer;

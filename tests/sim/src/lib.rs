@@ -8,6 +8,7 @@
 //! Source: the safety and liveness phases of TigerBeetle's simulator; the method of FoundationDB's
 //! (Zhou et al. 2021).
 
+pub mod client_history;
 pub mod cluster;
 pub mod collections;
 pub mod consul_locks;
@@ -16,7 +17,6 @@ pub mod coverage;
 pub mod deltas;
 pub mod fault;
 pub mod health;
-pub mod history;
 pub mod hosts;
 pub mod invariants;
 mod key_spaces;

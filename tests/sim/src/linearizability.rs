@@ -15,7 +15,7 @@
 //! Source: Wing and Gong 1993; Lowe 2017 (just-in-time linearization); per key by locality (Herlihy and Wing
 //! 1990).
 
-use crate::history::{ClientAction, ClientOutcome, Op};
+use crate::client_history::{ClientAction, ClientOutcome, Op};
 use core::fmt::Write;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use store::{Change, ChangeOutcome as Effect, Condition, Record, Value};

@@ -6,7 +6,7 @@
 //! 3. An append-only list contains every acknowledged element, and no element twice. This check is exact, so
 //!    such keys need no search.
 
-use crate::history::{ClientAction, ClientOutcome, History, Op};
+use crate::client_history::{ClientAction, ClientOutcome, History, Op};
 use crate::invariants::{Violation, violated};
 use crate::linearizability::{self, LinearizabilityVerdict};
 use num_bigint::BigInt;

@@ -25,12 +25,12 @@ mod scripts;
 mod stale_reader;
 mod watchers;
 
+use crate::client_history::{self, ClientAction, History};
 use crate::cluster::{Cluster, Residue, SimTimer};
 use crate::collections;
 use crate::consul_locks::LockClients;
 use crate::consumer::ConsumerCounts;
 use crate::coverage::Coverage;
-use crate::history::{self, ClientAction, History};
 use crate::invariants::{Violation, violated};
 use crate::key_spaces::TenantClients;
 use crate::listings::ListingClients;
@@ -539,10 +539,11 @@ impl<M: Machine> Run<M> {
         for (_, op) in self.history.iter() {
             let [answered, refused, failed, unknown] = &mut ops;
             *match op.outcome {
-                history::ClientOutcome::Value { .. } | history::ClientOutcome::Changed { .. } => answered,
-                history::ClientOutcome::Refused { .. } => refused,
-                history::ClientOutcome::Failed(_) => failed,
-                history::ClientOutcome::Unknown => unknown,
+                client_history::ClientOutcome::Value { .. }
+                | client_history::ClientOutcome::Changed { .. } => answered,
+                client_history::ClientOutcome::Refused { .. } => refused,
+                client_history::ClientOutcome::Failed(_) => failed,
+                client_history::ClientOutcome::Unknown => unknown,
             } += 1;
         }
         self.cluster.coverage().merge(&self.clients.coverage);

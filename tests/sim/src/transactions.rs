@@ -3,10 +3,10 @@
 pub mod anomalies;
 pub mod graph;
 pub mod guards;
-pub mod history;
 pub mod ledger;
+pub mod recorded;
 pub(crate) mod values;
 pub mod workload;
 
 pub use anomalies::{Anomaly, check};
-pub use history::{ObservedOutcome, Read, RecordedTx, Write};
+pub use recorded::{ObservedOutcome, Read, RecordedTx, Write};

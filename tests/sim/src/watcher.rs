@@ -4,7 +4,7 @@
 //! 1. No key goes back to an earlier version, not even after a new listing.
 //! 2. A position never passes an acknowledged write that was invoked after its key was last read.
 
-use crate::history::{ClientAction, ClientOutcome, History};
+use crate::client_history::{ClientAction, ClientOutcome, History};
 use dht::Config;
 use messages::key_watch::{KeyWatch, WatchPosition, WatchSource};
 use messages::scan::{Scan, ScanPage, ScanSpace, Shows};

@@ -4,7 +4,7 @@
 //! 1. Every written value is unique, so a value identifies its writer.
 //! 2. Counters are only added to, lists only prepended to; registers see every other change.
 
-use crate::history::{ClientAction, ClientOutcome};
+use crate::client_history::{ClientAction, ClientOutcome};
 use crate::rng::SimRng;
 use dht::Config;
 use ring::{PartitionId, Partitions, Space};

@@ -4,7 +4,7 @@
 
 use client::{Client, Error, Find};
 use errors::rounded_size_text;
-use formats::history::{DELETION_OVERHEAD_BYTES, deletion_bytes};
+use formats::key_costs::{DELETION_OVERHEAD_BYTES, deletion_bytes};
 use ring::to_u64;
 use store::collection::KEYS_MAX;
 

@@ -6,7 +6,7 @@ use harness::http::{Headers, Response, request};
 use harness::poll::{block_on, ensure, until};
 use harness::process::{Node, io_threads_setting};
 use harness::ring::builder::Builder;
-use harness::ring::builder::history::History;
+use harness::ring::builder::past::History;
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

@@ -7,7 +7,7 @@ use client::{
     ChangeAction, ChangeCause, ChangeEvent, ChangeWatch, Client, Error, Filter, Span, Value, WatchChanges,
 };
 use harness::process::Node;
-use harness::ring::builder::history::History;
+use harness::ring::builder::past::History;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::time::Duration;

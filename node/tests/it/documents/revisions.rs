@@ -5,7 +5,7 @@ use crate::common::folder::on_terminal;
 use crate::common::launch::{self, Requests, TIMEOUT, eventually, kvnode};
 use client::{Client, Collection, Edit, Error, Range, Span, UndoOptions, Value};
 use harness::process::Node;
-use harness::ring::builder::history::History;
+use harness::ring::builder::past::History;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

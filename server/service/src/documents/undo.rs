@@ -28,7 +28,7 @@ use crate::collections::{CollectionError, Collections};
 use crate::error::collection_error;
 use auth::{Caller, Permission, Scope};
 use core::time::Duration;
-use formats::history::{deletion_bytes, key_bytes};
+use formats::key_costs::{deletion_bytes, key_bytes};
 use messages::Failure;
 use messages::collections::{Query, QueryData};
 use net_change::NetChange;

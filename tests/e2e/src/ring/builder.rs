@@ -1,6 +1,6 @@
 //! The back ends of a ring, and the settings of its nodes.
 
-pub mod history;
+pub mod past;
 
 use super::Ring;
 use crate::address::{address, loopback};
@@ -12,7 +12,7 @@ use crate::place::Place;
 use crate::process::{CLIENT_PORT, Node, READY_WITHIN, ensure_free, io_threads_setting, without_settings};
 use crate::{Res, network};
 use config::Settings;
-use history::History;
+use past::History;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,8 +1,8 @@
 //! The client side of a run: issues requests and records their completions.
 
 use super::Run;
+use crate::client_history::{self, ClientAction};
 use crate::cluster::SimTimer;
-use crate::history::{self, ClientAction};
 use crate::invariants::Violation;
 use crate::key_spaces::TenantClients;
 use crate::machine::Machine;
@@ -268,7 +268,7 @@ impl<M: Machine> Run<M> {
                 continue;
             }
             let Some((op, client, key, action)) = self.open.remove(&done.id) else { continue };
-            let outcome = history::ClientOutcome::of(done.reply);
+            let outcome = client_history::ClientOutcome::of(done.reply);
             self.workload.saw(client, &key, &action, &outcome);
             self.history.complete(op, outcome, at);
             if client < self.settings.clients && self.is_loading {

@@ -1,8 +1,8 @@
 //! The checks of the healed ring, and of the histories.
 
 use super::{HEAL_TIME, Run, TRIES_MAX};
+use crate::client_history::{ClientAction, ClientOutcome};
 use crate::collections;
-use crate::history::{ClientAction, ClientOutcome};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::run_kind::Profile;

@@ -8,8 +8,8 @@
 
 use super::probes::Probe;
 use super::{HEAL_TIME, POLL_INTERVAL, Run};
+use crate::client_history::ClientAction;
 use crate::cluster::Outage;
-use crate::history::ClientAction;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::process::ProcessKind;

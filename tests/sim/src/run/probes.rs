@@ -1,7 +1,7 @@
 //! The requests of the scripts that follow the safety phase: probes of partitions, and calls whose reply is awaited.
 
 use super::Run;
-use crate::history::ClientAction;
+use crate::client_history::ClientAction;
 use crate::invariants::Violation;
 use crate::machine::Machine;
 use core::time::Duration;

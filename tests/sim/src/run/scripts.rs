@@ -1,7 +1,7 @@
 //! Scripted scenarios: growing and shrinking a ring, and quorum loss followed by forced recovery.
 
 use super::{FORM_TIME, HEAL_TIME, LOAD_TIME, Run, SWEEP_TIME};
-use crate::history::ClientAction;
+use crate::client_history::ClientAction;
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::network::host;

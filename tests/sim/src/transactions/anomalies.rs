@@ -12,7 +12,7 @@
 //! real-time order uses one barrier node per completion, which keeps the number of edges linear.
 
 use super::graph::{Edge, Graph};
-use super::history::{ObservedOutcome, RecordedTx};
+use super::recorded::{ObservedOutcome, RecordedTx};
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;

@@ -14,7 +14,7 @@
 //!
 //! Every value begins with the id of its write.
 
-use super::history::Read;
+use super::recorded::Read;
 use num_bigint::BigInt;
 use store::patch::Patch;
 use store::transaction::access::EVALUATED_BYTES_MAX;

@@ -26,7 +26,7 @@ mod watches;
 
 pub use programs::TxKind;
 
-use super::history::{ObservedOutcome, RecordedTx};
+use super::recorded::{ObservedOutcome, RecordedTx};
 use super::values::{decode_writes, is_deletable, is_item, read_of};
 use crate::collections::CollectionHistory;
 use crate::coverage::Coverage;

@@ -1,7 +1,7 @@
 //! A backup counts as a read-only transaction of both kinds of keys that ends when the backup has begun.
 
 use super::{Next, PendingTx, TxClients};
-use crate::transactions::history::ObservedOutcome;
+use crate::transactions::recorded::ObservedOutcome;
 use crate::transactions::values::is_hold_key;
 use messages::api::backup::{BackupReply, BackupRequest};
 use messages::{Reply, Request};

@@ -6,7 +6,7 @@ use super::edits::{delete, edit_request, has_revision, put};
 use super::holds::LeaseKind;
 use super::{Next, PendingTx, Stage, TxClients};
 use crate::collections::AckedWrite;
-use crate::transactions::history::ObservedOutcome;
+use crate::transactions::recorded::ObservedOutcome;
 use crate::transactions::values::{collection, is_deletable, is_item};
 use messages::api::{Denial, TxOutcome};
 use messages::tx::Step;

@@ -8,7 +8,7 @@
 
 use super::{Next, PendingTx, Stage, TxClients};
 use crate::mutation::Rule;
-use crate::transactions::history::ObservedOutcome;
+use crate::transactions::recorded::ObservedOutcome;
 use crate::transactions::values::{collection, key};
 use core::time::Duration;
 use messages::api::{TxRequest, TxResponse};

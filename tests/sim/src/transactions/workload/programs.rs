@@ -1,7 +1,7 @@
 //! The kinds of transactions: which keys each uses, and its operations in each call.
 
 use super::{BALANCE, PendingTx, TxClients};
-use crate::transactions::history::Write;
+use crate::transactions::recorded::Write;
 use crate::transactions::values::{int, is_expiring, is_item, item, key, patch, tagged};
 use core::time::Duration;
 use messages::Request;

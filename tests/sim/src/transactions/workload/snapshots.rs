@@ -1,7 +1,7 @@
 //! A snapshot counts as a read-only transaction that ends when it is opened, however late its keys are read.
 
 use super::{Next, PendingTx, TxClients};
-use crate::transactions::history::ObservedOutcome;
+use crate::transactions::recorded::ObservedOutcome;
 use messages::cut::ClientSnapshotReply;
 use messages::scan::{At, Scan, ScanSpace, Shows};
 use messages::{Reply, Request};

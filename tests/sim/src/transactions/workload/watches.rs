@@ -5,7 +5,7 @@
 
 use super::{Next, PendingTx, TxClients};
 use crate::collections::{SeenRange, WatchObservation};
-use crate::transactions::history::{ObservedOutcome, RecordedTx};
+use crate::transactions::recorded::{ObservedOutcome, RecordedTx};
 use crate::transactions::values::{collection, decode_writes, is_hold_key, is_item, read_of};
 use messages::collections::{Query, QueryData, QueryResult};
 use messages::{Reply, Request};

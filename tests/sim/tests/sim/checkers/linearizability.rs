@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use ring::Time;
-use sim::history::{ClientAction, ClientOutcome, History};
+use sim::client_history::{ClientAction, ClientOutcome, History};
 use sim::linearizability::{self, LinearizabilityVerdict};
 use sim::order;
 use store::{Change, ChangeOutcome as Effect, ChangeRefusal, Condition, Data, Key, Record, Value};

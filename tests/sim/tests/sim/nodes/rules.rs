@@ -5,7 +5,7 @@ use dht::Config;
 use dht::partition::Partition;
 use messages::RequestId;
 use ring::Time;
-use sim::history::{ClientAction, ClientOutcome, History};
+use sim::client_history::{ClientAction, ClientOutcome, History};
 use sim::hosts::Hosts;
 use sim::mutation::find;
 use sim::network::{FaultId, address};
