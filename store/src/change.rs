@@ -616,6 +616,7 @@ mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use std::assert_matches;
 
     /// An integer of any length in bytes, often at the limit of that length.
     fn integer() -> impl Strategy<Value = BigInt> {
@@ -646,10 +647,10 @@ mod tests {
         assert_eq!(add(&with(None), 0), ChangeOutcome::Write(Some(Value::int(0))));
         assert_eq!(add(&with(Some(Value::int(4))), 3), ChangeOutcome::Write(Some(Value::int(7))));
         assert_eq!(add(&with(Some(Value::int(4))), 0), ChangeOutcome::Unchanged);
-        assert!(matches!(
+        assert_matches!(
             add(&with(Some(Value::string("x"))), 1),
             ChangeOutcome::Refused(ChangeRefusal::WrongType { .. })
-        ));
+        );
     }
 
     #[test]
@@ -687,12 +688,12 @@ mod tests {
     fn sums_have_their_own_size_limit() {
         let long = Value::encode(&Data::Int(BigInt::from(1) << (8 * NUMBER_BYTES_MAX)));
         let put = Change::Put { value: long.clone(), condition: Condition::Always };
-        assert!(matches!(put.apply(&with(None), usize::MAX), ChangeOutcome::Write(_)));
+        assert_matches!(put.apply(&with(None), usize::MAX), ChangeOutcome::Write(_));
         let add = Change::AddOnNumber { by: Value::int(1) }.apply(&with(Some(long.clone())), usize::MAX);
-        assert!(matches!(
+        assert_matches!(
             add,
             ChangeOutcome::Refused(ChangeRefusal::TooLarge { limit_bytes: NUMBER_BYTES_MAX, .. })
-        ));
+        );
         let half = Value::encode(&Data::Double(0.5));
         let sum = Change::AddOnNumber { by: half }.apply(&with(Some(long)), usize::MAX);
         assert_eq!(sum, ChangeOutcome::Write(Some(Value::encode(&Data::Double(f64::INFINITY)))));
@@ -713,9 +714,9 @@ mod tests {
     #[test]
     fn results_above_the_limit_are_refused() {
         let c = Change::Put { value: Value::string("too long"), condition: Condition::Always };
-        assert!(matches!(
+        assert_matches!(
             c.apply(&with(None), 5),
             ChangeOutcome::Refused(ChangeRefusal::TooLarge { size_bytes: 9, limit_bytes: 5 })
-        ));
+        );
     }
 }

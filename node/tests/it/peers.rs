@@ -8,6 +8,7 @@ use proto::peer::{
 };
 use ring::{NodeId, NodeKind, NodeRef, PartitionId};
 use runtime::peer::{PeerError, PeerInput, PeerInputHandler, PeerOptions, Peers, Transport, serve_peers};
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -202,7 +203,7 @@ async fn messages_arrive_in_order_in_both_directions() {
 async fn a_message_by_address_reaches_any_node_that_listens_there_and_names_its_sender() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     a.send(NodeRef { id: NodeId::ANY, addr: b.me.addr }, probe(5));
-    assert!(matches!(b.input().await, PeerInput::Protocol(from, PROTOCOL_MAX) if from == a.me));
+    assert_matches!(b.input().await, PeerInput::Protocol(from, PROTOCOL_MAX) if from == a.me);
     match b.input().await {
         PeerInput::Messages { from, messages, .. } => assert_eq!((from, messages), (a.me, vec![probe(5)])),
         other => panic!("{other:?}"),
@@ -279,7 +280,7 @@ async fn an_unreachable_peer_is_reported_and_its_queue_is_eventually_dropped() {
     let unreachable_peer = NodeRef { id: NodeId(9), addr: free };
     a.send(unreachable_peer, probe(1));
     assert_eq!(a.lost().await, unreachable_peer);
-    assert!(matches!(a.problem().await, PeerError::Connect { addr, .. } if addr == free));
+    assert_matches!(a.problem().await, PeerError::Connect { addr, .. } if addr == free);
     let drain = tokio::spawn(async move { while a.inputs.recv().await.is_some() {} });
     assert!(a.peers.flushed(TIMEOUT).await);
     drain.abort();
@@ -503,7 +504,7 @@ async fn a_new_message_is_not_sent_over_an_old_protocol() {
     s.write_all(&[&Hello::MAGIC[..], &size, &body].concat()).await.unwrap();
     s.read_exact(&mut packet).await.unwrap();
     s.write_all(&packet).await.unwrap();
-    assert!(matches!(a.input().await, PeerInput::Protocol(peer, PROTOCOL_MIN) if peer == old));
+    assert_matches!(a.input().await, PeerInput::Protocol(peer, PROTOCOL_MIN) if peer == old);
 
     // The first one was queued, and this one meets an open connection.
     a.send(old, new());

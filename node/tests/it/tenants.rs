@@ -8,6 +8,7 @@ use client::{Client, Collection, Condition, Edit, Error, Operation, Span, Ttl, V
 use futures_util::future::{join_all, try_join_all};
 use harness::process::Node;
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -252,7 +253,7 @@ async fn a_move_keeps_values_and_leases_and_overwrites_nothing() {
     assert_eq!(names(&acme).await, ["new/", "new/a", "new/ttl", "old", "old0", "used/a"]);
     let item = acme.get("new/a").await.unwrap().unwrap();
     assert_eq!((item.value, json!(item.changed)), (Some(Value::string("old/a")), moved["revision"].clone()));
-    assert!(matches!(keys.ttl("new/ttl").await.unwrap(), Some(Ttl::Remaining(left)) if left > HOUR / 2));
+    assert_matches!(keys.ttl("new/ttl").await.unwrap(), Some(Ttl::Remaining(left)) if left > HOUR / 2);
     assert_eq!(acme.move_prefix("old/", "new/").await.unwrap().moved, 0, "it can be repeated");
     assert_eq!(command(&node, "mv --prefix old/ new/ --collection acme").1["error"]["code"], "KV-KEY-001");
     assert_eq!([command(&node, "mv --prefix a b").0, command(&node, "mv a b --collection acme").0], [2, 2]);

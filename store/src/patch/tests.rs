@@ -6,6 +6,7 @@ use crate::value::{DEPTH_MAX, Data};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 fn data(json: &Json) -> Data {
@@ -191,7 +192,7 @@ fn only_a_merge_patch_creates_a_key_and_none_replaces_text() {
         ChangeOutcome::Refused(ChangeRefusal::NotFound)
     );
     for text in [Value::string("{}"), Value::bytes(b"{}")] {
-        assert!(matches!(merge.apply(Some(&text)), ChangeOutcome::Refused(ChangeRefusal::WrongType { .. })));
+        assert_matches!(merge.apply(Some(&text)), ChangeOutcome::Refused(ChangeRefusal::WrongType { .. }));
     }
 }
 

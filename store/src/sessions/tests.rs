@@ -3,6 +3,7 @@ use crate::collection::KeyRange;
 use crate::patch::Patch;
 use crate::testing::{SESSION, TestLog, blob, change, key, put, put_op, range_op, txn};
 use crate::{Action, Change, Command, Condition, Data, IncomingSnapshot, Intent, ObservedState, Value};
+use std::assert_matches;
 
 /// A log whose gateway acknowledges nothing, like one that an earlier release may have written.
 fn unacknowledged() -> TestLog {
@@ -29,7 +30,7 @@ fn refusals_carry_the_value_but_keep_no_large_one_alive() {
     for action in refused.map(|refused| change("k", refused)) {
         let command = log.command(action.clone());
         let first = log.apply(&command);
-        assert!(matches!(&first, CommandResult::Refused { value: Some(v), .. } if *v == document));
+        assert_matches!(&first, CommandResult::Refused { value: Some(v), .. } if *v == document);
         assert!(!first.is_truncated(&action));
         assert!(log.apply(&command).is_truncated(&action));
     }

@@ -5,6 +5,7 @@ use crate::common::http_post;
 use crate::common::launch::{self, eventually, kvnode};
 use client::{Client, Ttl, Value};
 use futures_util::future::join_all;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -135,7 +136,7 @@ async fn a_counter_counts_every_client_and_expires_while_it_is_in_use() {
         };
         let sums = BTreeSet::from_iter(join_all((0..20).map(|_| add("shared", 3600))).await);
         assert_eq!(sums, (1..=20).map(Value::int).collect());
-        assert!(matches!(keys.describe("shared").await.unwrap().unwrap().ttl, Ttl::Remaining(_)));
+        assert_matches!(keys.describe("shared").await.unwrap().unwrap().ttl, Ttl::Remaining(_));
         assert!(kv.collections().await.unwrap().0.iter().all(|c| c.leases == 1));
 
         add("busy", 1).await;

@@ -137,6 +137,7 @@ mod tests {
     use super::*;
     use messages::{Reply, Request};
     use runtime::handle::NodeHandle;
+    use std::assert_matches;
 
     #[tokio::test]
     async fn leases_are_read_singly_only_if_one_query_cannot_summarize_them() {
@@ -157,7 +158,7 @@ mod tests {
             let serve = async {
                 for (expected, reply) in [first].into_iter().chain(later.iter().cloned()) {
                     let queued = core.recv().await.expect("a request");
-                    assert!(matches!(&queued.request, Request::Query { query, .. } if *query == expected));
+                    assert_matches!(&queued.request, Request::Query { query, .. } if *query == expected);
                     queued.reply.send(reply);
                 }
             };

@@ -67,6 +67,7 @@ mod tests {
     use messages::{Failure, Reply};
     use runtime::budget::Connection;
     use runtime::handle::{NodeHandle, QueuedRequest};
+    use std::assert_matches;
     use store::collection::{KeyRange, RangePage, RangeQuery};
 
     const PAGES_MAX: usize = 32;
@@ -125,9 +126,7 @@ mod tests {
         let mut next_error =
             async || reads.join_next().await.expect("a read").expect("no panic").expect_err("no slot");
         answer(asked.remove(PAGES_MAX), false);
-        assert!(
-            matches!(next_error().await, CollectionError::Closed(HandleError::OverBudget(r)) if r.code == errors::NODE_BUSY)
-        );
+        assert_matches!(next_error().await, CollectionError::Closed(HandleError::OverBudget(r)) if r.code == errors::NODE_BUSY);
         let no_quorum = Failure::Unavailable { waited: Duration::ZERO };
         asked.remove(PAGES_MAX).reply.send(Reply::Failed(no_quorum.clone()));
         assert_eq!(next_error().await, CollectionError::Failure(no_quorum));

@@ -6,6 +6,7 @@ use crate::transaction::commit_id::ReadPoint;
 use crate::{
     Action, Change, Command, CommandResult, CommitId, Condition, Intent, ObservedState, RecordRef, Value,
 };
+use std::assert_matches;
 
 fn finish(log: &mut TestLog, seq: u64) {
     log.apply(&Command::FinishTx { tx: tx(seq), commits: true });
@@ -15,7 +16,7 @@ fn finish(log: &mut TestLog, seq: u64) {
 fn a_shared_lock_excludes_every_kind_of_writer_until_its_last_holder_finishes() {
     let mut log = TestLog::new();
     for seq in [1, 2] {
-        assert!(matches!(log.execute(prepare(seq, "k", Access::Read)), CommandResult::Evaluated(_)));
+        assert_matches!(log.execute(prepare(seq, "k", Access::Read)), CommandResult::Evaluated(_));
     }
     finish(&mut log, 1);
     let keys = vec![(key("k"), ObservedState::Any, Intent::Delete)];
@@ -60,7 +61,7 @@ fn a_backup_keeps_the_ttl_of_a_committed_intent() {
     log.execute(prepare(1, "k", Access::Write(Intent::PutFor(Value::int(1), 9))));
     log.records.pin(id, log.index).unwrap();
     let page = log.records.pinned_page((id, log.index), None, &[tx(1)], 1000).unwrap();
-    assert!(matches!(page.entries[..], [BackupEntry::Key { ttl_ms: Some(9), .. }]));
+    assert_matches!(page.entries[..], [BackupEntry::Key { ttl_ms: Some(9), .. }]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use messages::{Reply, Request};
 use sim::Machine;
 use sim::hosts::{Hosts, get};
 use sim::network::FaultId;
+use std::assert_matches;
 use store::Key;
 
 fn count<M: Machine>(h: &mut Hosts<M>, kind: &str) -> u64 {
@@ -65,7 +66,7 @@ fn a_read_does_not_wait_for_the_writes_of_the_leaders_own_gateway() {
     mute_votes(&mut h);
     h.put(a, "key");
     finish_batch(&mut h, a);
-    assert!(matches!(h.call(a, get("key")), Reply::Value { value: None, .. }));
+    assert_matches!(h.call(a, get("key")), Reply::Value { value: None, .. });
 }
 
 fn write_while_a_disk_is_stalled<M: Machine>(h: Hosts<M>, role: usize) {
@@ -78,7 +79,7 @@ fn write_while_a_disk_is_stalled<M: Machine>(h: Hosts<M>, role: usize) {
     assert_eq!(h.voting_log(b).last(), h.voting_log(b).chosen() + 1, "the follower has the entry, undecided");
     assert_eq!(h.take(id), None);
     h.cluster.stall_disk(roles[role], false);
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
 }
 
 #[test]
@@ -130,6 +131,6 @@ fn an_announcement_replaces_the_reply_and_a_lost_one_costs_only_ticks() {
 
     h.mute(&[a], &[b], "Synced");
     let id = h.put(b, "lost");
-    assert!(matches!(step_to_reply(&mut h, id), Some(Reply::Changed { .. })));
+    assert_matches!(step_to_reply(&mut h, id), Some(Reply::Changed { .. }));
     assert_eq!(count(&mut h, "Attempt"), before[0] + 2, "the write needs no retry");
 }

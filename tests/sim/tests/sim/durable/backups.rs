@@ -10,6 +10,7 @@ use messages::{Reply, Request, RequestId};
 use sim::hosts::{Hosts, durable_config, get};
 use sim::network::{NetworkConditions, address};
 use sim::rng::{RngStream, SimRng};
+use std::assert_matches;
 use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -57,7 +58,7 @@ impl Bank {
     fn open(h: &mut Hosts, seed: u64) -> Bank {
         let keys = (0..ACCOUNTS).map(|i| (account(i), BALANCE));
         for (key, number) in keys.chain([("counter 0".to_owned(), 0), ("counter 1".to_owned(), 1)]) {
-            assert!(matches!(h.call(1, set(&key, number)), Reply::Changed { .. }));
+            assert_matches!(h.call(1, set(&key, number)), Reply::Changed { .. });
         }
         let draw = SimRng::new(seed, RngStream::Nemesis);
         Bank { draw, transfers: Vec::new(), commits: 0, counter_write: None, counter: 1 }
@@ -294,7 +295,7 @@ fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cu
     let key = |name: &str| Key::new(name.as_bytes());
     for (name, ttl_ms) in [("deleted", 60_000), ("expired", 5000), ("running", 60_000)] {
         let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms };
-        assert!(matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. }));
+        assert_matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. });
     }
     let begin = |h: &mut Hosts, host| match backup_step(h, host, BackupRequest::Begin) {
         Ok(BackupReply::Begun { backup, .. }) => (host, backup),
@@ -307,12 +308,12 @@ fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cu
     };
     let delete = |h: &mut Hosts, name| {
         let change = Change::Delete { condition: Condition::Always };
-        assert!(matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. }));
+        assert_matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. });
     };
     h.advance_ms(2000);
     // The TTL of this key is older than its version.
     let change = Change::AddOnNumber { by: Value::int(1) }.keeping_ttl();
-    assert!(matches!(h.call(1, Request::Change { key: key("deleted"), change }), Reply::Changed { .. }));
+    assert_matches!(h.call(1, Request::Change { key: key("deleted"), change }), Reply::Changed { .. });
     let (first, second) = (begin(&mut h, 1), begin(&mut h, 2));
     delete(&mut h, "deleted");
     h.advance_ms(8000);

@@ -8,6 +8,7 @@ use messages::{Event, Reply, Request};
 use sim::hosts::{Hosts, put};
 use sim::network::{NetworkConditions, address};
 use sim::rng::{RngStream, SimRng};
+use std::assert_matches;
 
 #[test]
 fn a_wiped_node_that_starts_first_waits_for_the_ring_that_its_join_addresses_have() {
@@ -18,7 +19,7 @@ fn a_wiped_node_that_starts_first_waits_for_the_ring_that_its_join_addresses_hav
     h.start_durable(1, &ALL);
     h.advance_ms(10_000);
     assert!(h.events(1).iter().any(|e| matches!(e, Event::AwaitingSeeds(_))));
-    assert!(matches!(h.call(1, put("second ring")), Reply::Failed(_)));
+    assert_matches!(h.call(1, put("second ring")), Reply::Failed(_));
     h.restart(&[2, 3]);
     assert!(h.has(1, "first"));
     assert_eq!(h.status(1).ring, original);
@@ -30,7 +31,7 @@ fn a_node_with_data_creates_no_ring_even_with_the_create_flag() {
     let original = h.cluster.ring();
     h.cut_all_power();
     h.create_durable(1, &[1]).expect("the node starts");
-    assert!(matches!(h.call(1, put("second ring")), Reply::Failed(_)));
+    assert_matches!(h.call(1, put("second ring")), Reply::Failed(_));
     assert_eq!(h.status(1).ring, original);
     h.restart(&[2]);
     assert!(h.has(1, "first"));

@@ -6,6 +6,7 @@ use dht::{Config, Replay};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use sim::volume::DATA_DIR;
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use storage::DataDir;
@@ -16,7 +17,7 @@ fn overwrite(h: &mut Hosts, host: u16, key: &str, value_bytes: usize, times: usi
     let put = || Request::Change { key: Key::new(key.as_bytes()), change: change.clone() };
     for done in (0..times).step_by(200) {
         for id in (done..times).take(200).map(|_| h.submit(host, put())).collect::<Vec<_>>() {
-            assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+            assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
         }
     }
 }

@@ -9,6 +9,7 @@ use paxos::Replica;
 use ring::PartitionId;
 use sim::hosts::{Hosts, get, replay};
 use sim::volume::Exit;
+use std::assert_matches;
 use std::path::PathBuf;
 use store::Command;
 
@@ -191,7 +192,7 @@ fn a_damaged_last_vote_is_not_cut_off_as_a_torn_write() {
 
     assert!(matches!(h.start_from(b, b, &[]), Err(Exit::Damaged(_))));
     h.restart(&[c]);
-    assert!(matches!(h.call(c, get("acknowledged")), Reply::Failed(_)));
+    assert_matches!(h.call(c, get("acknowledged")), Reply::Failed(_));
     h.restart(&[a]);
     assert!(h.has(c, "acknowledged"));
 }

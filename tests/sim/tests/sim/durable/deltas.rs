@@ -17,6 +17,7 @@ use sim::cluster::SimTimer;
 use sim::deltas::ChainState;
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use store::admin::AdminStep;
 use store::collection::{Op, Put, Txn};
@@ -298,7 +299,7 @@ fn waiting_snapshots_join_a_link_and_too_many_do_not_stop_it() {
     let Some(Reply::Backup(begun)) = h.reply(link) else { panic!("no link") };
     let begun = begun.expect("it begins");
     let pin = messages::chain::link_pin(open(&mut h, snapshot).cut);
-    assert!(matches!(begun, BackupReply::LinkBegun { backup, .. } if backup == pin.backup));
+    assert_matches!(begun, BackupReply::LinkBegun { backup, .. } if backup == pin.backup);
     read_delta(&mut h, 3, &mut chain, begun);
 
     for _ in 2..CUTS_MAX {
@@ -309,7 +310,7 @@ fn waiting_snapshots_join_a_link_and_too_many_do_not_stop_it() {
     h.write(1, "key");
     h.advance_ms(500);
     assert_eq!(delta(&mut h, 3, &mut chain).len(), 1);
-    assert!(matches!(h.reply(refused), Some(Reply::ClientSnapshot(ClientSnapshotReply::Postponed(_)))));
+    assert_matches!(h.reply(refused), Some(Reply::ClientSnapshot(ClientSnapshotReply::Postponed(_))));
 }
 
 #[test]
@@ -319,7 +320,7 @@ fn a_link_without_room_for_its_pins_is_refused_and_lets_snapshots_pass() {
     (0..8).for_each(|_| _ = backup_step(&mut h, 1, begin_request(None)).expect("it begins"));
     let link = h.submit(2, Request::Backup(Box::new(begin_request(None))));
     h.advance_ms(500);
-    assert!(matches!(h.call(3, OPEN_SNAPSHOT), Reply::ClientSnapshot(ClientSnapshotReply::Opened(_))));
+    assert_matches!(h.call(3, OPEN_SNAPSHOT), Reply::ClientSnapshot(ClientSnapshotReply::Opened(_)));
     assert_eq!(h.reply(link), Some(Reply::Backup(Box::new(Err(BackupError::Failed(Failure::Busy))))));
     h.advance_ms(91_000);
     assert!(!has_pins(&h));

@@ -10,6 +10,7 @@ use ring::layout::{Copies, PlacementRule};
 use sim::hosts::Hosts;
 use sim::network::host;
 use sim::topology::Topology;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::{Key, Value};
 
@@ -131,7 +132,7 @@ fn all_members_that_stop_together_hand_over_their_own_replicas() {
         dispute(&mut h, good);
         let stops: Vec<_> = before.iter().map(|host| h.submit(*host, Request::Stop)).collect();
         for id in stops {
-            assert!(matches!(h.reply(id), Some(Reply::Stopped(left)) if left.replicas == 0));
+            assert_matches!(h.reply(id), Some(Reply::Stopped(left)) if left.replicas == 0);
         }
         h.until("they are replaced", |h| h.is_fully_replicated(3));
         let [heir] = intact(&h)[..] else { panic!("{:?} are intact", intact(&h)) };

@@ -3,6 +3,7 @@
 use super::support::{ALL, config, ring, segments, write_keys};
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::{Change, Condition, Key, Value};
 
 const SEGMENT_BYTES: u64 = 16 << 10;
@@ -88,10 +89,7 @@ fn a_member_that_has_no_space_to_catch_up_in_one_partition_votes_in_the_others()
         for _ in 0..2 {
             let change =
                 Change::Put { value: Value::string(&"x".repeat(300 << 10)), condition: Condition::Always };
-            assert!(matches!(
-                h.call(1, Request::Change { key: large.clone(), change }),
-                Reply::Changed { .. }
-            ));
+            assert_matches!(h.call(1, Request::Change { key: large.clone(), change }), Reply::Changed { .. });
         }
         h.cluster.set_nearly_full(3, true);
         let disk = h.volume(3).disk();

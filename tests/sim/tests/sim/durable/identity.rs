@@ -8,6 +8,7 @@ use ring::{NodeId, NodeRef, Time};
 use sim::hosts::Hosts;
 use sim::network::address;
 use sim::volume::Exit;
+use std::assert_matches;
 
 /// Cuts host 1 off, and asks it to remove the nodes at these hosts.
 fn remove_at_cut_off_host(h: &mut Hosts, others: &[u16]) -> Vec<NodeId> {
@@ -15,7 +16,7 @@ fn remove_at_cut_off_host(h: &mut Hosts, others: &[u16]) -> Vec<NodeId> {
     h.isolate(1);
     h.advance_ms(3000);
     for node in &nodes {
-        assert!(matches!(h.remove(1, *node), RemoveOutcome::Pending(_)));
+        assert_matches!(h.remove(1, *node), RemoveOutcome::Pending(_));
     }
     assert_eq!(h.status(1).durability.pending_removals.len(), nodes.len());
     nodes
@@ -58,7 +59,7 @@ fn a_pending_removal_becomes_final_after_the_other_members_return() {
     h.cut_power(2);
     h.cut_power(3);
     h.advance_ms(3000);
-    assert!(matches!(h.remove(1, lost), RemoveOutcome::Pending(_)));
+    assert_matches!(h.remove(1, lost), RemoveOutcome::Pending(_));
     h.advance_ms(15_000);
     assert_eq!(h.status(1).durability.pending_removals.len(), 1, "time alone does not make it final");
 
@@ -87,7 +88,7 @@ fn a_minority_of_two_cannot_remove_the_other_three() {
     h.separate(&[1, 2], &[3, 4, 5]);
     h.advance_ms(3000);
     for host in [3, 4, 5] {
-        assert!(matches!(h.remove(1, h.at(host)), RemoveOutcome::Pending(_)));
+        assert_matches!(h.remove(1, h.at(host)), RemoveOutcome::Pending(_));
     }
     h.heal();
     h.advance_ms(3000);
@@ -126,7 +127,7 @@ fn a_majority_that_a_salvage_has_retired_keeps_its_data_and_can_be_recovered() {
     }
     assert!(h.has(2, "late"));
     h.advance_ms(2000);
-    assert!(matches!(h.remove(2, salvaged), RemoveOutcome::Removed(_)));
+    assert_matches!(h.remove(2, salvaged), RemoveOutcome::Removed(_));
 }
 
 /// The two sides diverge, which the simulator's checkers forbid, so each core runs outside it.

@@ -6,6 +6,7 @@ use messages::storage::WalRecord;
 use messages::{Effect, Event, Message, Reply, Request};
 use ring::{NodeId, NodeRef, Time};
 use sim::network::address;
+use std::assert_matches;
 
 #[test]
 fn nodes_that_all_leave_at_once_keep_their_data() {
@@ -70,5 +71,5 @@ fn a_node_that_finds_another_process_at_its_address_stops_and_keeps_its_replicas
     }
     assert_eq!(events.last(), Some(&Event::Replaced { by: other }));
     assert!(!records.iter().any(|r| matches!(r, WalRecord::Remove { .. } | WalRecord::Clear)));
-    assert!(matches!(records.last(), Some(WalRecord::Node(n)) if n.ring.is_some() && !n.has_left));
+    assert_matches!(records.last(), Some(WalRecord::Node(n)) if n.ring.is_some() && !n.has_left);
 }

@@ -13,6 +13,7 @@ use ring::layout::PlacementRule;
 use ring::{PartitionId, to_u64};
 use sim::hosts::Hosts;
 use sim::workload::key_per_partition;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::{Change, Condition, Key, Value};
 
@@ -83,7 +84,7 @@ fn a_full_node_sheds_no_replica_that_a_backup_has_pinned() {
     for (_, key) in keys.into_iter().filter(|(id, _)| led.contains(id)) {
         let change =
             Change::Put { value: Value::bytes(&vec![0; 720_000 / led.len()]), condition: Condition::Always };
-        assert!(matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. }));
+        assert_matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. });
     }
     h.advance_ms(15_000);
     assert!(h.status(1).bytes > 720_000, "the node is not short of memory");
@@ -102,7 +103,7 @@ fn a_cut_succeeds_while_replicas_move_without_a_break() {
     for n in 0..256 {
         let change = Change::Put { value: Value::bytes(&[0; 80_000]), condition: Condition::Always };
         let key = Key::new(format!("key {n}").as_bytes());
-        assert!(matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. }));
+        assert_matches!(h.call(1, Request::Change { key, change }), Reply::Changed { .. });
     }
     h.delay(&HOSTS, Duration::from_millis(40));
     HOSTS.into_iter().for_each(|host| h.limit_rate(&[host], &HOSTS, 250_000));

@@ -8,10 +8,11 @@ use messages::{Reply, Request};
 use ring::NodeId;
 use sim::hosts::{Hosts, put};
 use sim::volume::Exit;
+use std::assert_matches;
 
 fn remove_when_absent(h: &mut Hosts, host: u16, node: NodeId) {
     h.advance_ms(2000);
-    assert!(matches!(h.remove(host, node), RemoveOutcome::Removed(_)));
+    assert_matches!(h.remove(host, node), RemoveOutcome::Removed(_));
 }
 
 fn assert_is_turned_away(h: &mut Hosts, host: u16) {
@@ -24,12 +25,12 @@ fn assert_is_turned_away(h: &mut Hosts, host: u16) {
 fn a_ring_of_two_is_unavailable_until_its_absent_node_is_removed_and_salvaged() {
     let mut h = ring(hosts(), 2);
     let other = h.at(2);
-    assert!(matches!(h.remove(1, other), RemoveOutcome::IsLive(_)));
+    assert_matches!(h.remove(1, other), RemoveOutcome::IsLive(_));
     // Another process at its address proves nothing.
     h.start(2, &[1], false);
-    assert!(matches!(h.call(1, put("refused")), Reply::Failed(_)));
+    assert_matches!(h.call(1, put("refused")), Reply::Failed(_));
     h.advance_ms(2000);
-    assert!(matches!(h.remove(1, other), RemoveOutcome::Pending(_)));
+    assert_matches!(h.remove(1, other), RemoveOutcome::Pending(_));
     assert_eq!(salvage(&mut h, 1).absent, []);
     h.write(1, "accepted");
     assert!(h.has(1, "first"));
@@ -53,7 +54,7 @@ fn two_halves_of_a_ring_cannot_remove_each_other() {
         }
         h.advance_ms(12_000);
         for host in [1, 2] {
-            assert!(matches!(h.call(host, put("refused")), Reply::Failed(_)));
+            assert_matches!(h.call(host, put("refused")), Reply::Failed(_));
         }
         h.heal();
         h.until("the ring is whole", |h| h.is_fully_replicated(usize::from(size) + 2));
@@ -129,7 +130,7 @@ fn removing_a_node_that_is_only_cut_off_loses_no_write() {
     h.restart(&[2]);
     keys.extend(write_keys(&mut h, 2, "after", 16));
     for id in cut_off {
-        assert!(matches!(h.reply(id), Some(Reply::Failed(_))));
+        assert_matches!(h.reply(id), Some(Reply::Failed(_)));
     }
 
     h.restart(&[5]);
@@ -156,7 +157,7 @@ fn forced_recovery_waits_until_no_old_quorum_can_return() {
     for (blockers, node) in [2, 1].into_iter().zip(lost) {
         assert_eq!(salvage(&mut h, 3).absent.len(), blockers);
         assert_eq!(h.status(3).recovery_epoch, 0);
-        assert!(matches!(h.remove(3, node), RemoveOutcome::Pending(_)));
+        assert_matches!(h.remove(3, node), RemoveOutcome::Pending(_));
     }
     assert_eq!(salvage(&mut h, 3).absent, []);
     h.write(3, "salvaged");

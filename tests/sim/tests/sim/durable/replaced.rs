@@ -8,6 +8,7 @@ use messages::{Reply, Request};
 use ring::NodeId;
 use sim::hosts::Hosts;
 use sim::release::Release;
+use std::assert_matches;
 use store::Key;
 
 fn hosts() -> Hosts {
@@ -77,11 +78,11 @@ fn a_member_that_has_no_replacement_stays_absent() {
 fn replaced_members_can_be_removed_even_if_they_are_the_majority_but_only_with_the_quorums() {
     let mut h = ring(hosts(), 9);
     let replaced = replace_five(&mut h);
-    assert!(matches!(h.remove(1, replaced[0]), RemoveOutcome::Removed(_)));
+    assert_matches!(h.remove(1, replaced[0]), RemoveOutcome::Removed(_));
 
     // The claims are still there, but no quorum confirms them.
     let mute = h.mute(&[2, 3, 4], &[1], "RecoverySurveyReply");
-    assert!(matches!(h.remove(1, replaced[1]), RemoveOutcome::Pending(_)));
+    assert_matches!(h.remove(1, replaced[1]), RemoveOutcome::Pending(_));
     h.advance_ms(15_000);
     assert_eq!(h.status(1).durability.pending_removals.len(), 1);
     h.reconnect(mute);

@@ -9,6 +9,7 @@ use messages::{Reply, Request};
 use paxos::BOOT_SHIFT;
 use sim::Machine;
 use sim::hosts::{Hosts, durable_config, get};
+use std::assert_matches;
 use store::{Change, Condition, Key, Value};
 
 #[test]
@@ -78,9 +79,7 @@ fn the_reply_to_a_watch_of_an_earlier_boot_answers_no_other_operation() {
     let expected = revision(h.call(a, put_item("new", "second")));
     let Some(Reply::Queried(result)) = h.reply(second) else { panic!("the watch failed") };
     let data = result.expect("nothing is compacted").data;
-    assert!(
-        matches!(data, QueryData::Changes { revisions, up_to } if revisions.len() == 1 && up_to >= expected)
-    );
+    assert_matches!(data, QueryData::Changes { revisions, up_to } if revisions.len() == 1 && up_to >= expected);
 }
 
 #[test]

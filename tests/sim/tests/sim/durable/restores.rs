@@ -12,6 +12,7 @@ use messages::message::PartitionOp;
 use messages::stale::StaleTarget;
 use messages::{Failure, Message, Reply, Request};
 use sim::hosts::{Hosts, durable_config, get, put};
+use std::assert_matches;
 use std::sync::LazyLock;
 use store::backup::BackupEntry;
 use store::collection::{
@@ -78,7 +79,7 @@ fn an_interrupted_restore_stays_closed_through_restarts_and_is_repeated() {
     h.start_durable(4, &[1]);
     h.until("the new node has its replicas", |h| h.is_fully_replicated(4));
     for request in [get("key 000"), put("key 000"), put_item("items", "new"), watch(1)] {
-        assert!(matches!(h.call(4, request), Reply::Failed(_)));
+        assert_matches!(h.call(4, request), Reply::Failed(_));
     }
     assert_eq!(back_up(&mut h, 1), Err(BackupError::Restoring));
     h.advance_ms(30_000);
@@ -137,7 +138,7 @@ fn a_write_that_races_with_a_restore_is_either_refused_or_kept() {
             assert!(h.node(1).partitions().all(|p| p.records.restore_state() == RestoreState::None));
         } else {
             refused += 1;
-            assert!(matches!(begun, Some(Reply::Backup(result)) if result.is_ok()));
+            assert_matches!(begun, Some(Reply::Backup(result)) if result.is_ok());
         }
     }
     assert!(kept > 0 && refused > 0, "{kept} kept, {refused} refused");
@@ -181,7 +182,7 @@ fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
     assert!(is_compacted(Some(h.call(1, watch(4_999_000)))));
     let current = h.submit(3, watch(5_000_001));
     assert!(revision(h.call(1, put_item("items", "new"))) > 5_000_001);
-    assert!(matches!(h.reply(current), Some(Reply::Queried(result)) if result.is_ok()));
+    assert_matches!(h.reply(current), Some(Reply::Queried(result)) if result.is_ok());
 }
 
 #[test]
@@ -191,7 +192,7 @@ fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
     h.hold(&[1], &[2], |m| matches!(m, Message::Attempt { op: PartitionOp::Execute(..), .. }));
     let begin = h.submit(1, Request::Backup(Box::new(request)));
     let closed = |h: &Hosts| h.node(3).partitions().filter(|p| p.records.is_restoring()).count();
-    assert!(matches!(h.reply(begin), Some(Reply::Backup(result)) if result.is_err()));
+    assert_matches!(h.reply(begin), Some(Reply::Backup(result)) if result.is_err());
     assert!((1..32).contains(&closed(&h)));
     let is_written = |i| matches!(h.call(3, put(&format!("key {i}"))), Reply::Changed { .. });
     assert!((0..30).any(is_written));

@@ -12,6 +12,7 @@ use paxos::PaxosBody;
 use sim::Machine;
 use sim::hosts::{Hosts, durable_config, get, put};
 use sim::release::Release;
+use std::assert_matches;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const PARTITIONS: u32 = 4;
@@ -152,7 +153,7 @@ fn a_large_write_is_sent_once_and_takes_only_its_partition_out_for_a_while() {
     // The gateway has a session in this key's partition.
     h.write(b, "large");
     let attempts = count(&mut h, "Attempt");
-    assert!(matches!(h.call(b, large_put("large")), Reply::Changed { .. }));
+    assert_matches!(h.call(b, large_put("large")), Reply::Changed { .. });
     assert_eq!((count(&mut h, "Attempt") - attempts, joined(&h, a)), (1, 3));
     h.advance_ms(2000);
     assert_eq!(joined(&h, a), 3);
@@ -356,7 +357,7 @@ fn a_deposed_leader_serves_no_read_of_a_partition_that_it_has_released() {
     h.advance_ms(300);
     assert_eq!(h.take(read), None);
     h.heal();
-    assert!(matches!(h.reply(read), Some(Reply::Value { .. })));
+    assert_matches!(h.reply(read), Some(Reply::Value { .. }));
 }
 
 fn write_behind_the_back_of_the_leader<M: Machine>(h: Hosts<M>) {
@@ -459,7 +460,7 @@ fn a_salvage_keeps_the_parts_that_the_survivor_does_not_know_to_be_decided() {
     assert!(shared(&h, c).is_some_and(|shared| shared.log.undecided().next().is_some()));
     h.advance_ms(2000);
     for node in lost {
-        assert!(matches!(h.remove(c, node), RemoveOutcome::Pending(_)));
+        assert_matches!(h.remove(c, node), RemoveOutcome::Pending(_));
     }
     h.call(c, Request::ForceRecovery { is_dry_run: false });
     assert_has_all(&mut h, c, &keys);
@@ -533,7 +534,7 @@ fn a_large_write_crosses_each_slow_link_once_and_delays_no_joined_partition() {
             h.cluster.now().since(began)
         );
     }
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     h.advance_ms(5000);
     // To the leader, and from there to two followers.
     assert!(h.cluster.carried_bytes() < 3 * LARGE_BYTES * 115 / 100, "{}", h.cluster.carried_bytes());
@@ -578,7 +579,7 @@ fn a_lease_keeps_its_time_when_its_partition_is_released_and_joins_again() {
     let (mut h, _) = ring(Hosts::with(1, Config { partitions: 1, ..config() }));
     let collection = Key::new(b"items");
     let edit = CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 20 };
-    assert!(matches!(h.call(1, Request::Edit { collection, edit }), Reply::Edited(_)));
+    assert_matches!(h.call(1, Request::Edit { collection, edit }), Reply::Edited(_));
     let began = h.cluster.now();
     let has_lease = |h: &Hosts| h.replica(1).is_some_and(|p| p.records.collections().lease_count() > 0);
     for _ in 0..3 {

@@ -7,6 +7,7 @@ use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use messages::{Failure, Message, Reply, Request};
 use sim::hosts::{Hosts, get};
+use std::assert_matches;
 use store::backup::BackupEntry;
 use store::collection::CollectionItem;
 use store::standby::{StagedChange, StandbyStep};
@@ -135,7 +136,7 @@ fn a_standby_refuses_clients_backups_and_restores_through_a_restart() {
     h.restart(&ALL);
     h.start_durable(4, &[1]);
     h.until("the new node has its replicas", |h| h.is_fully_replicated(4));
-    assert!(matches!(h.call(4, get("key 010")), Reply::Failed(_)));
+    assert_matches!(h.call(4, get("key 010")), Reply::Failed(_));
     assert_eq!(back_up(&mut h, 1), Err(BackupError::Failed(Failure::AwaitingRestore)));
     assert_eq!(begin_restore(&mut h, 2, 1), Err(BackupError::Standby));
     steps()[5..].iter().for_each(|step| take(&mut h, 4, step));
@@ -161,12 +162,12 @@ fn a_demoted_ring_refuses_clients_through_a_restart_and_is_promoted_again_as_a_s
     let puts = StandbyStep::Stage(point(3).into_iter().map(StagedChange::Put).collect());
     let promote = StandbyStep::Promote { first_version: FIRST_VERSION, now_ms: 0 };
     for step in [StandbyStep::Reset { first_version: 10 }, puts, StandbyStep::Apply, promote] {
-        assert!(matches!(h.call(2, get("key 030")), Reply::Failed(_)));
+        assert_matches!(h.call(2, get("key 030")), Reply::Failed(_));
         take(&mut h, 1, &(5, step));
     }
     h.advance_ms(1000);
     assert_eq!(back_up(&mut h, 4), Ok(point(3)));
-    (1..=4).for_each(|host| assert!(matches!(h.call(host, get("key 030")), Reply::Value { .. })));
+    (1..=4).for_each(|host| assert_matches!(h.call(host, get("key 030")), Reply::Value { .. }));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use sim::hosts::{Hosts, durable_config};
 use sim::mutant::MutantNode;
 use sim::mutation;
 use sim::volume::DATA_DIR;
+use std::assert_matches;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -240,10 +241,7 @@ pub(crate) fn edit(h: &mut Hosts, host: u16, collection: &str, edit: CollectionE
 pub(crate) fn populate(h: &mut Hosts) {
     write_keys(h, 1, "key", 60);
     let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 20_000 };
-    assert!(matches!(
-        h.call(1, Request::Change { key: Key::new(b"expiring"), change }),
-        Reply::Changed { .. }
-    ));
+    assert_matches!(h.call(1, Request::Change { key: Key::new(b"expiring"), change }), Reply::Changed { .. });
     (0..40).for_each(|i| _ = revision(h.call(1, put_item("items", &format!("item {:02}", i % 30)))));
     edit(h, 1, "items", CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 20 });
     let put = Put {

@@ -7,6 +7,7 @@ use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use sim::settings::CLOCK_ORIGIN_MS;
+use std::assert_matches;
 use store::backup::BackupPosition;
 use store::collection::{GrantingTxn, KeyRange, Op, PageBudget, Put, RangeQuery, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -43,7 +44,7 @@ fn put_item(h: &mut Hosts, name: &str, lease: LeaseId, ttl_s: u64) {
 fn put_both(h: &mut Hosts, name: &str, ttl_s: u64) {
     put_item(h, name, ttl_lease(ttl_s), ttl_s);
     let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: ttl_s * 1000 };
-    assert!(matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. }));
+    assert_matches!(h.call(1, Request::Change { key: key(name), change }), Reply::Changed { .. });
 }
 
 fn query(h: &mut Hosts, query: Query) -> QueryData {

@@ -8,6 +8,7 @@ use dht::Config;
 use messages::Reply;
 use sim::Machine;
 use sim::hosts::{Hosts, get};
+use std::assert_matches;
 use storage::memory_disk::Loss;
 
 fn learn_a_decided_entry_then_restart<M: Machine>(h: Hosts<M>) {
@@ -84,7 +85,7 @@ fn vote_after_a_snapshot_then_cut_power<M: Machine>(mut h: Hosts<M>) {
     h.advance_ms(500);
     assert_eq!(h.take(id), None, "the follower cannot vote before its snapshot is synced");
     h.cluster.stall_disk(b, false);
-    assert!(matches!(step_to_reply(&mut h, id), Some(Reply::Changed { .. })));
+    assert_matches!(step_to_reply(&mut h, id), Some(Reply::Changed { .. }));
     h.cut_all_power();
     h.heal();
     h.restart(&[b, c]);
@@ -150,7 +151,7 @@ fn repeat_an_accept_during_a_sync<M: Machine>(h: Hosts<M>) {
     assert_eq!(h.voting_log(b).last(), h.voting_log(a).last(), "the follower has the entry in memory");
     assert_eq!(h.take(id), None);
     h.cluster.stall_disk(b, false);
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use messages::{Event, Reply, Request};
 use ring::PartitionId;
 use sim::hosts::Hosts;
 use sim::topology::Topology;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::Key;
 
@@ -216,7 +217,7 @@ fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
             }
         }
         // The load would not be constant if each pass waited for its replies.
-        reads.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Queried(_)))));
+        reads.into_iter().for_each(|id| assert_matches!(h.reply(id), Some(Reply::Queried(_))));
         let most = |only_led: bool| {
             let counts = h.cluster.processes().map(|node| {
                 let replicas = node.machine.partitions().filter(|p| !only_led || p.log.is_serving());

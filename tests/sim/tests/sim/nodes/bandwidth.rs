@@ -6,6 +6,7 @@ use messages::{Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::network::host;
 use sim::release::Release;
+use std::assert_matches;
 use store::collection::{Op, Put, Txn};
 use store::history::{Rule, Rules, Scope};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -287,7 +288,7 @@ fn a_large_write_crosses_each_link_once_and_delays_no_other_partition() {
         store(&mut h, 2, &keys[1], &value(30_000));
         assert!(h.cluster.now().since(began) < Duration::from_millis(500));
     }
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     h.advance_ms(5000);
     // To the leader, and from there to two followers.
     assert_carried_once(&h, 3 * 4 * MIB);
@@ -307,7 +308,7 @@ fn slow_reader_without_replica(rate: usize) -> (Hosts, u16) {
 fn the_reply_to_a_large_read_crosses_once() {
     let (mut h, reader) = slow_reader_without_replica(10 * MBIT);
     let id = h.submit(reader, get("key"));
-    assert!(matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. })));
+    assert_matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }));
     h.advance_ms(5000);
     assert_carried_once(&h, 4 * MIB);
 }
@@ -352,7 +353,7 @@ fn a_slow_leader_does_not_send_its_undecided_entries_to_a_successor_that_wins_wi
         h.submit(2, put(key, &value(50_000)))
     });
     for id in writes {
-        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+        assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     }
     assert!(!keys_led_by(&h, 1).contains(key));
     assert!(h.cluster.backlog_peak_bytes() < 400_000, "{}", h.cluster.backlog_peak_bytes());
@@ -455,7 +456,7 @@ fn a_join_at_most_doubles_the_p99_of_small_writes() {
         let mut h = h.formed_durable(2);
         let value = value(mbit * 250);
         let writes: Vec<_> = (0..1000).map(|i| h.submit(1, put(&format!("key {i}"), &value))).collect();
-        writes.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Changed { .. }))));
+        writes.into_iter().for_each(|id| assert_matches!(h.reply(id), Some(Reply::Changed { .. })));
         write_p99(&mut h, |_, ms| ms >= 1000);
         h.limit_rate(&[1, 2], &[3], mbit * MBIT);
         h.delay(&[1, 2, 3], Duration::from_millis(round_trip_ms / 2));
@@ -494,7 +495,7 @@ fn a_partition_logs_its_ttls_only_when_it_is_its_turn_to_move() {
     for i in 0..400 {
         let key = Key::new(format!("key {i}").as_bytes());
         let id = h.submit(1, Request::Change { key, change: change.clone() });
-        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+        assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     }
     h.delay(&[1, 2, 3], Duration::from_millis(250));
     h.advance_ms(20_000);
@@ -528,7 +529,7 @@ fn a_slow_node_stops_relaying_when_a_healthy_one_can() {
         let writes =
             [[follower, leader]; 6].map(|both| both.map(|at| h.submit(at, put("bulk", &value(50_000)))));
         for id in writes.concat() {
-            assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+            assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
         }
         h.cluster.now().since(began)
     };

@@ -8,6 +8,7 @@ use messages::collections::{Query, QueryData};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, Put, RangeQuery, Txn};
 use store::restore::FIRST_VERSION_MAX;
@@ -56,7 +57,7 @@ fn cached_bytes(h: &Hosts, host: u16) -> usize {
 fn a_refusal_whose_reply_was_lost_still_reaches_the_client_with_its_value() {
     let (mut h, leader, gateway) = ring_with_gateway(one_partition());
     let value = text(100_000);
-    assert!(matches!(h.call(gateway, put("k", value.clone(), Condition::Always)), Reply::Changed { .. }));
+    assert_matches!(h.call(gateway, put("k", value.clone(), Condition::Always)), Reply::Changed { .. });
     let fault = h.mute(&[leader], &[gateway], "AttemptReply");
     let before = h.log(leader).chosen();
     let request = h.submit(gateway, put("k", Value::int(1), Condition::Absent));
@@ -65,21 +66,19 @@ fn a_refusal_whose_reply_was_lost_still_reaches_the_client_with_its_value() {
     assert!(cached_bytes(&h, leader) < 1000);
     h.reconnect(fault);
     let reply = h.reply(request);
-    assert!(
-        matches!(reply, Some(Reply::Refused { refusal: ChangeRefusal::Exists, value: Some(v), .. }) if v == value)
-    );
+    assert_matches!(reply, Some(Reply::Refused { refusal: ChangeRefusal::Exists, value: Some(v), .. }) if v == value);
 }
 
 #[test]
 fn results_that_never_reached_the_gateway_fill_memory_only_until_it_acknowledges_them() {
     let (mut h, leader, gateway) = ring_with_gateway(Config { memory_bytes_max: 1 << 20, ..one_partition() });
-    assert!(matches!(h.call(gateway, put_in("c", "k", 100_000)), Reply::Edited(_)));
+    assert_matches!(h.call(gateway, put_in("c", "k", 100_000)), Reply::Edited(_));
     let fault = h.mute(&[leader], &[gateway], "AttemptReply");
     let requests: Vec<_> = (0..12).map(|_| h.submit(gateway, read_all())).collect();
     h.advance_ms(100);
     assert_eq!(h.call(leader, put("k", text(1000), Condition::Always)), Reply::Failed(Failure::Full));
     for request in requests {
-        assert!(matches!(h.reply(request), Some(Reply::Failed(Failure::Unknown { .. }))));
+        assert_matches!(h.reply(request), Some(Reply::Failed(Failure::Unknown { .. })));
     }
     // The first acknowledgement is lost too.
     let cut = h.mute(&[gateway], &[1, 2, 3, 4], "Attempt");
@@ -89,23 +88,23 @@ fn results_that_never_reached_the_gateway_fill_memory_only_until_it_acknowledges
     h.reconnect(fault);
     h.until("the results are dropped", |h| cached_bytes(h, leader) < 1000);
     h.advance_ms(3000);
-    assert!(matches!(h.call(leader, put("k", text(1000), Condition::Always)), Reply::Changed { .. }));
+    assert_matches!(h.call(leader, put("k", text(1000), Condition::Always)), Reply::Changed { .. });
 }
 
 #[test]
 fn a_gateway_holds_back_operations_while_one_that_waits_keeps_it_from_acknowledging_results() {
     let (mut h, leader, gateway) = ring_with_gateway(Config { value_bytes_max: 200_000, ..one_partition() });
-    assert!(matches!(h.call(gateway, put_in("c", "k", 50_000)), Reply::Edited(_)));
+    assert_matches!(h.call(gateway, put_in("c", "k", 50_000)), Reply::Edited(_));
     let fault = h.mute(&[gateway], &[leader], "Attempt");
     let waiting = h.put(gateway, "late");
     h.advance_ms(20);
     h.reconnect(fault);
     let mut peak = 0;
     for _ in 0..20 {
-        assert!(matches!(h.call(gateway, read_all()), Reply::Edited(edited) if edited.is_ok()));
+        assert_matches!(h.call(gateway, read_all()), Reply::Edited(edited) if edited.is_ok());
         peak = peak.max(cached_bytes(&h, leader));
     }
-    assert!(matches!(h.reply(waiting), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(waiting), Some(Reply::Changed { .. }));
     assert!((150_000..300_000).contains(&peak), "{peak}");
 }
 
@@ -188,12 +187,12 @@ fn a_reply_that_would_not_fit_into_a_message_is_not_sent() {
     );
     let names = || (0..40).map(|n| format!("{n:02000}"));
     for name in names() {
-        assert!(matches!(h.call(gateway, txn(vec![put_op(&name, 15_000, lease)])), Reply::Edited(_)));
+        assert_matches!(h.call(gateway, txn(vec![put_op(&name, 15_000, lease)])), Reply::Edited(_));
     }
     let keys = h.call(gateway, Request::Query { collection: key("c"), query: Query::Lease(lease) });
     assert_eq!(keys, Reply::Queried(Box::new(Err(StoreError::TooLarge))));
     let previous = h.call(gateway, txn(names().take(10).map(|name| put_op(&name, 1, lease)).collect()));
-    assert!(matches!(previous, Reply::Failed(Failure::Unknown { waited }) if waited.as_millis() < 100));
+    assert_matches!(previous, Reply::Failed(Failure::Unknown { waited }) if waited.as_millis() < 100);
 }
 
 #[test]
@@ -247,5 +246,5 @@ fn a_backup_restores_after_the_highest_raise_of_a_revision() {
     restore(&mut h, version_max + (1 << 52), entries);
     assert!(h.has(1, "k"));
     let written = h.call(1, put("k", Value::int(1), Condition::Always));
-    assert!(matches!(written, Reply::Changed { version, .. } if version > version_max + (1 << 52)));
+    assert_matches!(written, Reply::Changed { version, .. } if version > version_max + (1 << 52));
 }

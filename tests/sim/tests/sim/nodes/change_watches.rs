@@ -8,6 +8,7 @@ use messages::key_watch::{
 use messages::{Reply, Request, RequestId};
 use ring::PartitionId;
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::collection::{KeyRange, Op, Put, Txn};
 use store::history::{Loss, Rule, Rules, Scope};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -176,7 +177,7 @@ fn a_very_large_deletion_arrives_in_parts_from_any_node() {
     let mut h = ring(1);
     let edit = |h: &mut Hosts, then: Vec<Op>| {
         let edit = CollectionEdit::Txn(Txn { compares: Vec::new(), success: then, failure: Vec::new() });
-        assert!(matches!(h.call(1, Request::Edit { collection: key("w/c"), edit }), Reply::Edited(_)));
+        assert_matches!(h.call(1, Request::Edit { collection: key("w/c"), edit }), Reply::Edited(_));
     };
     for first in (0..KEYS).step_by(100) {
         edit(&mut h, (first..first + 100).map(put).collect());

@@ -5,6 +5,7 @@ use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
+use std::assert_matches;
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeQuery, RevisionEvents, Txn};
 use store::{CollectionEdit, EditResult, Key, LeaseId, Value};
 
@@ -157,7 +158,7 @@ fn a_key_expires_within_a_second_after_its_ttl() {
     let (key, condition) = (Key::new(b"k"), store::Condition::Always);
     let change = store::Change::PutFor { value: Value::int(1), condition, ttl_ms: 2000 };
     let id = h.submit(1, Request::Change { key: key.clone(), change });
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     let exists = |h: &mut Hosts| {
         let id = h.submit(2, Request::Get { key: key.clone() });
         matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }))

@@ -4,6 +4,7 @@ use core::time::Duration;
 use dht::Config;
 use messages::Reply;
 use sim::hosts::{Hosts, durable_config};
+use std::assert_matches;
 
 const ALL: [u16; 3] = [1, 2, 3];
 /// The time within which the ring promises to cope with a lasting fault.
@@ -65,7 +66,7 @@ fn a_relay_is_found_in_time_after_a_congested_link_breaks() {
         let id = h.put(gateway, "third");
         h.advance_ms(200);
         assert!(h.leads(leader), "the write needs the relay");
-        assert!(matches!(h.take(id), Some(Some(Reply::Changed { .. }))));
+        assert_matches!(h.take(id), Some(Some(Reply::Changed { .. })));
     }
 }
 

@@ -9,6 +9,7 @@ use messages::{Effect, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeRef, Position, Time};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::address;
+use std::assert_matches;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 pub(crate) fn status(h: &mut Hosts, host: u16) -> NodeStatus {
@@ -116,7 +117,7 @@ fn a_scan_reports_the_remaining_ttl_at_the_leader_and_the_full_ttl_elsewhere() {
     h.advance_ms(2000);
     let change = Change::PutFor { value: Value::int(1), condition: Condition::Always, ttl_ms: 60_000 };
     let id = h.submit(1, Request::Change { key: Key::new(b"session"), change });
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     h.advance_ms(20_000);
     let mut held: Vec<ScannedKey> = Vec::new();
     for host in 1..=3 {

@@ -14,6 +14,7 @@ use messages::{Failure, Reply, Request};
 use ring::layout::PlacementRule;
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{Op, Put, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -87,7 +88,7 @@ fn all(count: i64, value: i64) -> Result<Entries, Reply> {
 }
 
 fn fill(h: &mut Hosts, host: u16, count: i64, value: &Value) {
-    (0..count).for_each(|n| assert!(matches!(h.call(host, set(n, value.clone())), Reply::Changed { .. })));
+    (0..count).for_each(|n| assert_matches!(h.call(host, set(n, value.clone())), Reply::Changed { .. }));
 }
 
 fn cut_bytes(h: &Hosts) -> usize {
@@ -107,7 +108,7 @@ fn the_limits_on_history_spare_what_an_open_snapshot_reads() {
             include_previous: false,
         };
         let edit = CollectionEdit::Txn(Txn::unconditional(Op::Put(put)));
-        assert!(matches!(h.call(1, Request::Edit { collection: key(0), edit }), Reply::Edited(_)));
+        assert_matches!(h.call(1, Request::Edit { collection: key(0), edit }), Reply::Edited(_));
     };
     let compacted =
         |h: &Hosts| h.replica(1).expect("a replica").records.collections().get(&key(0)).compacted();

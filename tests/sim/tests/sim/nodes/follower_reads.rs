@@ -7,6 +7,7 @@ use messages::collections::{Query, QueryData};
 use messages::tx::Step;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get};
+use std::assert_matches;
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeQuery, Txn, TxnOpResult};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
@@ -134,9 +135,7 @@ fn a_damaged_follower_answers_no_read() {
         let reads_and_writes = vec![Op::Range(RangeQuery::of(KeyRange::all())), put_item("b", Value::int(1))];
         let Reply::Edited(edited) = h.call(follower, edit(reads_and_writes)) else { panic!("it has failed") };
         let results = edited.expect("the edit is valid").txn.expect("it has its results").results;
-        assert!(
-            matches!(&results[0], TxnOpResult::Range(read) if read.items[0].value == Some(marked(bytes)))
-        );
+        assert_matches!(&results[0], TxnOpResult::Range(read) if read.items[0].value == Some(marked(bytes)));
 
         let read = Step { key: Key::new(b"key"), change: None };
         let write = Step { key: Key::new(b"sum"), change: Some(Change::AddOnNumber { by: Value::int(1) }) };

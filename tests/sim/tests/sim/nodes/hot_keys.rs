@@ -11,6 +11,7 @@ use messages::tx::{Pace, TxLog};
 use messages::{Failure, Reply, Request, RequestId};
 use ring::Time;
 use sim::hosts::Hosts;
+use std::assert_matches;
 use std::collections::VecDeque;
 use store::{LeaseId, Value};
 
@@ -140,7 +141,7 @@ fn a_single_write_passes_the_commits_that_wait_for_a_slow_transaction() {
             h.advance_ms(100);
         }
         let began = h.cluster.now();
-        assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+        assert_matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. });
         assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
     }
 }
@@ -166,11 +167,11 @@ fn a_slow_client_that_vanishes_delays_a_write_for_a_second_and_a_retry_for_its_t
     for mut h in both_rings().map(warmed) {
         slow_turn(&mut h);
         let (began, retry) = (h.cluster.now(), submit(&mut h, 2, read(1, None, SLOW)));
-        assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+        assert_matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. });
         assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
         h.advance_ms(4800);
         assert_eq!(h.take(retry), None, "the read waits beyond the deadline of an operation");
         h.advance_ms(1000);
-        assert!(matches!(h.take(retry), Some(Some(Reply::Transacted(_)))));
+        assert_matches!(h.take(retry), Some(Some(Reply::Transacted(_))));
     }
 }

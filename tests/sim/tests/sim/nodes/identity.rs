@@ -9,6 +9,7 @@ use messages::{Effect, Event, Message, Reply, Request, RequestId};
 use ring::{NodeId, NodeKind, NodeRef, RingId, Time};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::address;
+use std::assert_matches;
 use store::collection::{Op, Put, Txn};
 use store::{CollectionEdit, Key, LeaseId, Value};
 
@@ -96,7 +97,7 @@ fn a_memory_only_node_that_is_cut_off_cannot_remove_the_majority() {
     h.isolate(1);
     h.advance_ms(3000);
     for node in majority {
-        assert!(matches!(h.remove(1, node), RemoveOutcome::Pending(_)));
+        assert_matches!(h.remove(1, node), RemoveOutcome::Pending(_));
     }
     h.write(2, "key");
     h.heal();
@@ -276,5 +277,5 @@ fn a_node_of_the_previous_release_is_told_that_the_ring_is_too_new_and_never_bec
     }
     assert_eq!(old.events.last(), Some(&Event::FeatureLevelUnsupported { level: Level::NEWEST }));
     assert!(ring.events.contains(&Event::OldNodeRefused(old.me)));
-    assert!(matches!(ring.request(Request::Members), Reply::Members(members) if members.len() == 1));
+    assert_matches!(ring.request(Request::Members), Reply::Members(members) if members.len() == 1);
 }

@@ -7,6 +7,7 @@ use messages::tx::Step;
 use messages::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
+use std::assert_matches;
 use store::collection::PageBudget;
 use store::{Change, Condition, Key, Value};
 
@@ -36,9 +37,7 @@ fn the_keys_of_an_acknowledged_transaction_are_listed_and_counted_while_they_are
         let step = |n| Step { key: Key::new(format!("{round}/{n}").as_bytes()), change: change.clone() };
         let request = TxRequest { steps: (0..6).map(step).collect(), commit: true, ..TxRequest::default() };
         let id = h.submit(1, Request::Transact(Box::new(request)));
-        assert!(
-            matches!(h.reply(id), Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_)))
-        );
+        assert_matches!(h.reply(id), Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_)));
         let count = Scan { shows: Shows::Count, ..super::sweeps::of_prefix(&format!("{round}/")) };
         let count = h.submit(2, Request::ScanKeys(Box::new(count)));
         let keys = list(&mut h, 2, &format!("{round}/"));

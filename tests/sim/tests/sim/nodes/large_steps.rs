@@ -7,6 +7,7 @@ use messages::find::IndexDefinition;
 use messages::scan::{Scan, ScanPage, ScanSpace};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::collection::{Compare, CompareOperand, KeyRange, Op, PageBudget, Put, Relation, Txn};
 use store::{CollectionEdit, Key, LeaseId, Records, Value};
 
@@ -182,7 +183,7 @@ fn a_thousand_comparisons_run_in_slices_and_are_an_overload_if_they_miss_the_dea
     let id = h.submit(2, request(1000));
     h.advance_ms(20);
     assert_eq!(h.take(id), None, "the comparisons have run in one step");
-    assert!(matches!(h.reply(id), Some(Reply::Edited(edited)) if edited.is_ok()));
+    assert_matches!(h.reply(id), Some(Reply::Edited(edited)) if edited.is_ok());
 
     put(&mut h, 0..10_000, "v");
     assert_eq!(h.call(2, request(50)), Reply::Failed(messages::api::Failure::Busy));

@@ -18,6 +18,7 @@ use sim::hosts::{Hosts, PARTITIONS};
 use sim::mutant::MutantNode;
 use sim::workload::keys_in;
 use sim::{Machine, mutation};
+use std::assert_matches;
 use store::{Action, Change, CollectionEdit, Condition, Key, LeaseId, TxId, TxStatus, Value};
 
 const ALL: [u16; 4] = [1, 2, 3, 4];
@@ -228,7 +229,7 @@ fn a_listing_has_a_collection_whose_leader_changes_between_two_replies() {
     let mut h = ring(Hosts::with(1, Config { partitions: 1, ..Config::default() }));
     let ([preferred, ..], name) = (h.roles(), Key::new(b"c"));
     let edit = CollectionEdit::Grant { lease: LeaseId(1), ttl_s: 600 };
-    assert!(matches!(h.call(preferred, Request::Edit { collection: name.clone(), edit }), Reply::Edited(_)));
+    assert_matches!(h.call(preferred, Request::Edit { collection: name.clone(), edit }), Reply::Edited(_));
     let isolation = h.isolate(preferred);
     h.advance_ms(1500);
     let [interim, follower, _] = {

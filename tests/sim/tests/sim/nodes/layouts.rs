@@ -10,6 +10,7 @@ use ring::layout::{Copies, PlacementRule};
 use ring::{NodeRef, Position};
 use sim::hosts::{Hosts, durable_config};
 use sim::release::Release;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::key::RING_COLLECTION;
 use store::{Change, Condition, Key, Value};
@@ -34,7 +35,7 @@ fn sizes(h: &Hosts) -> BTreeSet<usize> {
 fn follow(h: &mut Hosts, host: u16) {
     for round in 0..2000 {
         let id = h.put(host, &format!("during-{round}"));
-        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+        assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
         let report = h.change_layout(host, LayoutChange::default());
         if report.partitions_pending == 0 && report.outdated.is_empty() {
             return;

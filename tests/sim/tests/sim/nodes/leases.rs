@@ -5,6 +5,7 @@ use dht::Config;
 use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const LEASE: LeaseId = LeaseId(7);
@@ -38,8 +39,8 @@ fn put_for(name: &str, ttl_ms: u64) -> Request {
 fn grant_both(h: &mut Hosts, ttl_s: u64) {
     let grant =
         Request::Edit { collection: collection(), edit: CollectionEdit::Grant { lease: LEASE, ttl_s } };
-    assert!(matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok()));
-    assert!(matches!(h.call(1, put_for("k", ttl_s * 1000)), Reply::Changed { .. }));
+    assert_matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok());
+    assert_matches!(h.call(1, put_for("k", ttl_s * 1000)), Reply::Changed { .. });
 }
 
 fn renewal() -> Request {
@@ -94,7 +95,7 @@ fn a_lease_survives_every_short_outage_at_its_deadline() {
             collection: collection(),
             edit: CollectionEdit::Grant { lease: LEASE, ttl_s: 5 },
         };
-        assert!(matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok()));
+        assert_matches!(h.call(1, grant), Reply::Edited(edited) if edited.is_ok());
         let [leader, a, b] = h.roles();
         for outage in 1..=3 {
             h.advance_ms(4990);
@@ -116,7 +117,7 @@ fn long_ttls_end_in_a_ring_that_is_restarted_more_often() {
         h.advance_ms(21_000);
         // These writes cause checkpoints, so the entries with the remaining times are not replayed.
         for _ in 0..100 {
-            assert!(matches!(h.call(1, put_for("filler", 1)), Reply::Changed { .. }));
+            assert_matches!(h.call(1, put_for("filler", 1)), Reply::Changed { .. });
         }
         restart_all(&mut h);
     }

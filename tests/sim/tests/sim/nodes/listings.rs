@@ -21,6 +21,7 @@ use sim::listings::serial::{Observed, Seen, SerialOrder, Stored, search};
 use sim::listings::{Listed, Lister, id_of, seen_in, value_of};
 use sim::mutation::find;
 use sim::release::Release;
+use std::assert_matches;
 use store::collection::KeyRange;
 use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
 use store::{Action, Change, CollectionEdit, Condition, LeaseId};
@@ -300,8 +301,8 @@ fn a_listing_and_a_reader_outlast_the_coordinator_whose_intents_they_meet() {
         let read = h.submit(3, sim::hosts::get(WRITTEN[0]));
         let (log, seen) =
             list_with(Lister::scan_of(KeyRange::prefix(b"out/"), 100), 0, |request| h.call(2, request));
-        assert!(matches!(seen, Seen::Keys(_, keys) if keys.is_empty()));
-        assert!(matches!(h.reply(read), Some(Reply::Value { value: None, .. })));
+        assert_matches!(seen, Seen::Keys(_, keys) if keys.is_empty());
+        assert_matches!(h.reply(read), Some(Reply::Value { value: None, .. }));
         assert!(is_committed(&h.call(2, commit(log, vec![set(WRITTEN[0])]))));
     }
 }
@@ -415,7 +416,7 @@ fn a_transaction_that_lists_can_hold_a_lease_but_use_no_key_of_its_collection() 
         }
         edit(&mut h, CollectionEdit::Revoke { lease: LEASE });
         let lost = TxOutcome::Denied(Denial::Collection(CollectionDenial::GuardLost(Guard::Lease(LEASE))));
-        assert!(matches!(book(&mut h, 3, holding()), Reply::Transacted(done) if done.outcome == lost));
+        assert_matches!(book(&mut h, 3, holding()), Reply::Transacted(done) if done.outcome == lost);
         assert_eq!([h.has(1, "r/1"), h.has(1, "r/2"), h.has(1, "r/3")], [true, false, false]);
     }
 }

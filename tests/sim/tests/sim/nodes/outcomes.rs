@@ -7,6 +7,7 @@ use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::{Hosts, get};
 use sim::network::address;
 use sim::rng::{RngStream, SimRng};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use store::{Change, CommitId, CommitSessionId, Key, Value};
 
@@ -179,9 +180,7 @@ fn a_commit_is_remembered_though_clocks_jump() {
             ..TxRequest::default()
         };
         let id = h.submit(1, Request::Transact(Box::new(request)));
-        assert!(
-            matches!(h.reply(id), Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)))
-        );
+        assert_matches!(h.reply(id), Some(Reply::Transacted(t)) if matches!(t.outcome, TxOutcome::Committed(_)));
     };
     commit(&mut h, false);
     h.advance_ms(1000);
@@ -191,5 +190,5 @@ fn a_commit_is_remembered_though_clocks_jump() {
     h.advance_ms(1000);
     commit(&mut h, true);
     let id = h.submit(2, get("count"));
-    assert!(matches!(h.reply(id), Some(Reply::Value { value, .. }) if value == Some(Value::int(1))));
+    assert_matches!(h.reply(id), Some(Reply::Value { value, .. }) if value == Some(Value::int(1)));
 }

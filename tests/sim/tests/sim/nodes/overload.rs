@@ -3,6 +3,7 @@
 use dht::Config;
 use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::{Hosts, durable_config};
+use std::assert_matches;
 use store::{Change, Condition, Key, Value};
 
 const LIMIT_BYTES: usize = 16 << 10;
@@ -115,7 +116,7 @@ fn a_start_does_not_repeat_all_expensive_commands() {
         let mut h = ring(Config { replay_work_bytes_max, wal_slack_bytes: 1 << 30, ..durable_config() });
         h.call(1, put("list", list(LIMIT_BYTES)));
         for _ in 0..100 {
-            assert!(matches!(h.call(1, append()), Reply::Changed { .. }));
+            assert_matches!(h.call(1, append()), Reply::Changed { .. });
         }
         h.stored(1).summary().work_bytes
     };

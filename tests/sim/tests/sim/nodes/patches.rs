@@ -10,6 +10,7 @@ use paxos::EntryPayload;
 use sim::hosts::{Hosts, durable_config, get};
 use sim::levels::LevelChecker;
 use sim::network::NetworkConditions;
+use std::assert_matches;
 use store::patch::{COPIED_BYTES_MAX, Patch};
 use store::{Action, Change, Command, Condition, Data, Key, Value};
 
@@ -40,7 +41,7 @@ fn append(op: &str, operand: (&str, Data)) -> Request {
 fn appends_are_applied_once_through_lost_messages_and_a_power_cut_at_the_leader() {
     for seed in crate::sample(1..6) {
         let mut h = Hosts::with(seed, Config { partitions: 1, ..durable_config() }).formed_durable(3);
-        assert!(matches!(h.call(1, merge("list", Data::List(Vec::new()))), Reply::Changed { .. }));
+        assert_matches!(h.call(1, merge("list", Data::List(Vec::new()))), Reply::Changed { .. });
         let [leader, a, b] = h.roles();
         let reliable = NetworkConditions::reliable(Duration::from_millis(1));
         let lossy = NetworkConditions {
@@ -84,7 +85,7 @@ fn a_patch_keeps_the_time_of_expiry() {
     let value = Value::encode(&object([]));
     h.call(1, change(Change::PutFor { value, condition: Condition::Always, ttl_ms: 10_000 }));
     h.advance_ms(8000);
-    assert!(matches!(h.call(2, merge("a", Data::Bool(true))), Reply::Changed { .. }));
+    assert_matches!(h.call(2, merge("a", Data::Bool(true))), Reply::Changed { .. });
     h.advance_ms(1000);
     assert!(h.has(3, "document"));
     h.advance_ms(3000);

@@ -6,6 +6,7 @@ use messages::{Reply, Request};
 use ring::{NodeRef, PartitionId};
 use sim::hosts::Hosts;
 use sim::topology::Topology;
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PARTITIONS: u32 = 64;
@@ -76,7 +77,7 @@ pub(crate) fn settle(h: &mut Hosts, hosts: &[u16]) {
 pub(crate) fn write_keys(h: &mut Hosts, host: u16) -> Vec<String> {
     let keys: Vec<String> = (0..300).map(|i| format!("key-{i}")).collect();
     let puts: Vec<_> = keys.iter().map(|key| h.put(host, key)).collect();
-    puts.into_iter().for_each(|id| assert!(matches!(h.reply(id), Some(Reply::Changed { .. }))));
+    puts.into_iter().for_each(|id| assert_matches!(h.reply(id), Some(Reply::Changed { .. })));
     keys
 }
 

@@ -9,6 +9,7 @@ use messages::commit::{CommitPoint, PointRequest};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use std::time::Duration;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op};
@@ -138,7 +139,7 @@ fn a_commit_that_only_releases_ends_the_reservation_and_logs_nothing() {
     assert_eq!(h.take(next), None);
     commit(&mut h, 3, once(1, reserved, Vec::new(), None));
     h.advance_ms(50);
-    assert!(matches!(h.take(next), Some(Some(Reply::Point { .. }))));
+    assert_matches!(h.take(next), Some(Some(Reply::Point { .. })));
     assert_eq!(h.log(leader).last(), end);
 }
 
@@ -160,7 +161,7 @@ fn a_write_waits_for_a_reservation_but_neither_a_revocation_nor_an_expiry_does()
         |h: &Hosts| h.replica(1).expect("it has one").records.collections().get(&control()).lease_count();
     h.until("both leases have ended", |h| leases(h) == 0);
     assert_eq!(h.take(waiting), None);
-    assert!(matches!(h.reply(waiting), Some(Reply::Edited(_))));
+    assert_matches!(h.reply(waiting), Some(Reply::Edited(_)));
 }
 
 /// Takes a lock and writes keys, reaches a limit, and checks what commits. Then lifts the limit.

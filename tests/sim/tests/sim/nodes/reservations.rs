@@ -9,6 +9,7 @@ use messages::api::TxRequest;
 use messages::tx::TxLog;
 use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::Value;
 
 /// Far less than a reservation lasts, and far more than a request takes.
@@ -82,7 +83,7 @@ fn assert_clock_spreads(h: &mut Hosts, [ahead, coordinator, late]: [u16; 3]) {
     let younger = h.submit(late, Request::Transact(Box::new(one_call(vec![add("a", 1), add("b", 1)]))));
     h.advance_ms(MOMENT_MS);
     commit(h, ahead, TxRequest { log, ..one_call(vec![add("a", 1)]) });
-    assert!(matches!(h.reply(younger), Some(Reply::Transacted(_))));
+    assert_matches!(h.reply(younger), Some(Reply::Transacted(_)));
     assert_eq!(value(h, "a"), Some(Value::int(2)));
 }
 

@@ -5,6 +5,7 @@ use dht::Config;
 use messages::{Message, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, durable_config, get, put};
 use sim::network::{self, NetworkConditions};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::Key;
 
@@ -84,7 +85,7 @@ fn only_a_lookup_routes_a_request_whose_holders_were_all_replaced() {
     h.advance_ms(1500);
     assert_eq!(h.take(id), None, "the member table has routed the request");
     h.heal();
-    assert!(matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. })));
+    assert_matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }));
     let Reply::LookedUp(path) = h.call(gateway, Request::LookUp(location.partition)) else {
         panic!("no path")
     };
@@ -175,8 +176,8 @@ fn measure(nodes: u16) -> Measurements {
         for i in 0..OPERATIONS {
             let host = 1 + i % nodes.min(10);
             let key = format!("key-{}", i % 20);
-            assert!(matches!(at_once(h, host, put(&key)), Reply::Changed { .. }));
-            assert!(matches!(at_once(h, host, get(&key)), Reply::Value { value: Some(_), .. }));
+            assert_matches!(at_once(h, host, put(&key)), Reply::Changed { .. });
+            assert_matches!(at_once(h, host, get(&key)), Reply::Value { value: Some(_), .. });
         }
     };
     work(&mut h);

@@ -6,6 +6,7 @@ use messages::message::PartitionOp;
 use messages::{Failure, Message, Reply, Request};
 use ring::NodeId;
 use sim::hosts::{Hosts, durable_config, get};
+use std::assert_matches;
 use store::{Change, Key, Value};
 
 const ALL: [u16; 3] = [1, 2, 3];
@@ -80,12 +81,12 @@ fn a_late_copy_of_a_first_write_is_not_applied_after_its_session_was_closed() {
     for has_gateway_returned in [false, true] {
         let mut h = with_gateway();
         let late = h.hold(&[4], &ALL, |m| matches!(m, Message::Attempt { attempt: 1, .. }));
-        assert!(matches!(h.call(4, increment()), Reply::Changed { .. }));
+        assert_matches!(h.call(4, increment()), Reply::Changed { .. });
         pause_gateway(&mut h);
         if has_gateway_returned {
             h.cluster.resume(h.at(4)).expect("no invariant is violated");
             h.advance_ms(3000);
-            assert!(matches!(h.call(4, increment()), Reply::Changed { .. }));
+            assert_matches!(h.call(4, increment()), Reply::Changed { .. });
         }
         let [leader, ..] = h.roles();
         let before = h.log(leader).chosen();
@@ -109,9 +110,9 @@ fn a_first_write_whose_reply_was_lost_is_not_repeated_in_a_new_session() {
     pause_gateway(&mut h);
     h.heal();
     h.cluster.resume(h.at(4)).expect("no invariant is violated");
-    assert!(matches!(h.reply(id), Some(Reply::Failed(Failure::Unknown { .. }))));
+    assert_matches!(h.reply(id), Some(Reply::Failed(Failure::Unknown { .. })));
     assert_count(&mut h, 1, 1);
-    assert!(matches!(h.call(4, increment()), Reply::Changed { .. }));
+    assert_matches!(h.call(4, increment()), Reply::Changed { .. });
     assert_count(&mut h, 1, 2);
 }
 
@@ -149,7 +150,7 @@ fn a_new_gateway_writes_after_more_have_gone_than_a_partition_remembers() {
     let mut h = with_gateway();
     let gateways = i64::try_from(store::sessions::named::CLOSED_GATEWAYS_MAX).expect("small") + 8;
     for _ in 0..gateways {
-        assert!(matches!(h.call(4, increment()), Reply::Changed { .. }));
+        assert_matches!(h.call(4, increment()), Reply::Changed { .. });
         let (gone, [leader, ..]) = (h.at(4), h.roles());
         h.start_gateway(4, &[1]);
         h.until("the session is closed", |h| !has_session(h, leader, gone));
@@ -188,6 +189,6 @@ fn a_new_leader_does_not_answer_a_write_with_the_refusal_of_its_earlier_attempt(
     h.cluster.release(replies);
     h.until("it has proposed the second attempt", |h| h.log(one).undecided().count() == 4);
     h.cluster.release(new_votes);
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }));
     assert_count(&mut h, one, 1);
 }

@@ -5,6 +5,7 @@ use messages::{Reply, Request};
 use ring::RingId;
 use sim::hosts::{Hosts, get};
 use sim::network::address;
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 /// A fully replicated ring with one key.
@@ -55,7 +56,7 @@ fn a_node_that_restarts_cut_off_from_its_other_join_addresses_waits_for_its_ring
     let cut = h.isolate(1);
     h.start(1, &[1, 2, 3], false);
     advance_expecting_one_ring(&mut h, ring, 10_000, 1);
-    assert!(matches!(h.call(1, get("key")), Reply::Failed(_)));
+    assert_matches!(h.call(1, get("key")), Reply::Failed(_));
     h.reconnect(cut);
     h.until("it rejoins", |h| h.is_fully_replicated(3));
     assert!(h.has(1, "key"));

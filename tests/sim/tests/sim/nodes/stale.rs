@@ -6,6 +6,7 @@ use messages::api::TxRequest;
 use messages::stale::{StaleTarget, Staleness};
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
+use std::assert_matches;
 
 use sim::hosts::{Hosts, durable_config};
 use store::{Change, Condition, Key, Value};
@@ -114,7 +115,7 @@ fn a_pause_counts_towards_the_age() {
     h.advance_ms(8000);
     let id = h.submit(3, request("later", Staleness::default()));
     h.cluster.resume(paused).expect("the answer is within its age");
-    assert!(matches!(h.reply(id), Some(Reply::Stale { age: Some(age), .. }) if age.as_secs() >= 8));
+    assert_matches!(h.reply(id), Some(Reply::Stale { age: Some(age), .. }) if age.as_secs() >= 8);
     h.reconnect(fault);
 }
 

@@ -8,6 +8,7 @@ use messages::collections::{Query, QueryData};
 use messages::commit::PointRequest;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, PageBudget, Projection, RangeGuard, RangeQuery};
 use store::transaction::once::{CollectionPart, Guard};
@@ -155,7 +156,7 @@ fn a_retry_that_has_reserved_a_prefix_commits_before_new_keys_there() {
     h.advance_ms(20);
     let inside = h.submit(2, put_in("control", "seat/new", 1));
     let outside = h.submit(2, put_in("control", "seat0", 1));
-    assert!(matches!(h.reply(outside), Some(Reply::Edited(_))));
+    assert_matches!(h.reply(outside), Some(Reply::Edited(_)));
     h.advance_ms(20);
     let nested = PointRequest { reserved_prefixes: vec![name("seat/a/")], ..reserving() };
     let rivals = [reserving(), nested].map(|request| h.submit(3, Request::Point(Box::new(request))));
@@ -163,9 +164,9 @@ fn a_retry_that_has_reserved_a_prefix_commits_before_new_keys_there() {
     assert_eq!([inside, rivals[0], rivals[1]].map(|id| h.take(id)), [None, None, None]);
 
     commit(&mut h, 1, once(1, point, Vec::new(), Some(booking("seat/mine", Some(0)))));
-    assert!(matches!(h.reply(inside), Some(Reply::Edited(_))));
+    assert_matches!(h.reply(inside), Some(Reply::Edited(_)));
     for id in rivals {
-        assert!(matches!(h.reply(id), Some(Reply::Point { .. })));
+        assert_matches!(h.reply(id), Some(Reply::Point { .. }));
     }
     assert_eq!(count(&mut h, 1), Some(2));
 }

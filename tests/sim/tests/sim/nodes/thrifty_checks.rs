@@ -8,6 +8,7 @@ use messages::{Reply, Request};
 use ring::{NodeId, Partitions, Space};
 use sim::hosts::Hosts;
 use sim::network::{NetworkConditions, address};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::Key;
 
@@ -33,7 +34,7 @@ fn read(h: &mut Hosts, host: u16, request: &TxRequest) -> (Duration, u64) {
         |h: &mut Hosts| h.cluster.coverage().reached().get("message LeadershipCheck").copied().unwrap_or(0);
     let (began, before) = (h.cluster.now(), checks(h));
     let id = h.submit(host, Request::Transact(Box::new(request.clone())));
-    assert!(matches!(h.reply(id), Some(Reply::Transacted(_))));
+    assert_matches!(h.reply(id), Some(Reply::Transacted(_)));
     (h.cluster.now().since(began), checks(h) - before)
 }
 

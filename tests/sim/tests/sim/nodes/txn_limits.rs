@@ -9,6 +9,7 @@ use messages::tx::Step;
 use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::release::Release;
+use std::assert_matches;
 use store::history::{Rule, Rules, Scope};
 use store::{Change, Key, Value};
 
@@ -102,7 +103,7 @@ fn with_values_and_history() -> Hosts {
     let mut h = with_values(Release::Current, 64 * MIB, 28);
     for _ in 0..16 {
         let id = h.submit(1, put_in("c", "hot", MIB - 64));
-        assert!(matches!(h.reply(id), Some(Reply::Edited(_))));
+        assert_matches!(h.reply(id), Some(Reply::Edited(_)));
     }
     h.advance_ms(2000);
     h

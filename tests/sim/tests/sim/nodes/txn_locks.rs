@@ -6,6 +6,7 @@ use messages::api::{TxOutcome, TxRequest};
 use messages::{Reply, Request, RequestId};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
+use std::assert_matches;
 use store::patch::Patch;
 use store::{Change, Condition, Data, Value};
 
@@ -134,12 +135,12 @@ fn a_key_that_always_has_readers_can_be_written_and_expires() {
     let mut h = ring();
     let mut load = Load::start(&mut h, |n| one_call(vec![get("rate"), add(&account(n), 1)]));
     let write = Request::Change { key: get("rate").key, change: put_for(500) };
-    assert!(matches!(load.beside(&mut h, write), Reply::Changed { .. }));
+    assert_matches!(load.beside(&mut h, write), Reply::Changed { .. });
     let end = h.cluster.now() + Duration::from_millis(900);
     while h.cluster.now() < end {
         load.step(&mut h);
     }
-    assert!(matches!(load.beside(&mut h, sim::hosts::get("rate")), Reply::Value { value: None, .. }));
+    assert_matches!(load.beside(&mut h, sim::hosts::get("rate")), Reply::Value { value: None, .. });
 }
 
 #[test]
@@ -168,7 +169,7 @@ fn a_failed_condition_in_any_partition_prevents_all_writes() {
             let mut h = ring();
             commit(&mut h, 1, one_call(vec![put(taken, stored.clone())]));
             let reply = call(&mut h, 1, one_call(vec![add(other, 1), change(taken, create.clone())]));
-            assert!(matches!(reply, Reply::Transacted(t) if t.outcome == TxOutcome::Failed(get(taken).key)));
+            assert_matches!(reply, Reply::Transacted(t) if t.outcome == TxOutcome::Failed(get(taken).key));
             assert_eq!((value(&mut h, taken), value(&mut h, other)), (Some(stored), None));
             commit(&mut h, 1, one_call(vec![add(other, 1), delete(taken)]));
             assert_eq!((value(&mut h, taken), value(&mut h, other)), (None, Some(Value::int(1))));

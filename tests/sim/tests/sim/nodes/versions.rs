@@ -5,6 +5,7 @@ use messages::api::backup::{BackupReply, BackupRequest};
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get};
 use sim::settings::CLOCK_ORIGIN_MS;
+use std::assert_matches;
 use store::first_version::VersionScale;
 
 const KEYS: usize = 40;
@@ -71,6 +72,6 @@ fn a_new_ring_that_was_restored_from_long_versions_keeps_them_through_a_salvage(
     assert!(matches!(&reply, Reply::Recovered(report) if report.partitions_lost > 0), "{reply:?}");
     for key in (0..KEYS).map(|number| format!("key-{number}")) {
         h.write(1, &key);
-        assert!(matches!(h.call(1, get(&key)), Reply::Value { version, .. } if version > long + 5_000_000));
+        assert_matches!(h.call(1, get(&key)), Reply::Value { version, .. } if version > long + 5_000_000);
     }
 }

@@ -8,6 +8,7 @@ use messages::{Failure, Reply, Request};
 use ring::RingId;
 use sim::hosts::{Hosts, get, put};
 use sim::network::FaultId;
+use std::assert_matches;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 const ORDERS: [[u16; 3]; 6] = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
@@ -42,7 +43,7 @@ fn wait_yielded(h: &mut Hosts, host: u16, to: RingId) {
 
 fn stop(h: &mut Hosts, host: u16) {
     let id = h.submit(host, Request::Stop);
-    assert!(matches!(h.reply(id), Some(Reply::Stopped(_))));
+    assert_matches!(h.reply(id), Some(Reply::Stopped(_)));
     h.advance_ms(100);
 }
 

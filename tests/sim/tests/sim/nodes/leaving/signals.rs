@@ -8,6 +8,7 @@ use messages::{Event, Reply, Request, RequestId};
 use ring::members::MemberState;
 use sim::hosts::Hosts;
 use sim::workload::key_per_partition;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::{Change, Condition, Value};
 
@@ -19,7 +20,7 @@ pub(super) fn write_values(h: &mut Hosts, value_bytes: usize) -> Vec<String> {
     let keys = key_per_partition(h.cluster.config_mut(), "key");
     for (_, key) in &keys {
         let change = Change::Put { value: Value::bytes(&vec![1; value_bytes]), condition: Condition::Always };
-        assert!(matches!(h.call(1, Request::Change { key: key.clone(), change }), Reply::Changed { .. }));
+        assert_matches!(h.call(1, Request::Change { key: key.clone(), change }), Reply::Changed { .. });
     }
     keys.iter().map(|(_, key)| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect()
 }

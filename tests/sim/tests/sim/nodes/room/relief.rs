@@ -6,6 +6,7 @@ use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::host;
 use sim::workload::key_per_partition;
+use std::assert_matches;
 use store::{Change, Condition, Key, Value};
 
 const MEMORY_BYTES: usize = 256 << 10;
@@ -95,7 +96,7 @@ impl Filled {
             match self.h.call(1, put(key.clone())) {
                 Reply::Changed { .. } => {
                     let change = Change::Delete { condition: Condition::Always };
-                    assert!(matches!(self.h.call(1, Request::Change { key, change }), Reply::Changed { .. }));
+                    assert_matches!(self.h.call(1, Request::Change { key, change }), Reply::Changed { .. });
                 }
                 Reply::Failed(Failure::Full) => refusing += 1,
                 other => panic!("a write was answered {other:?}"),
