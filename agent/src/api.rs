@@ -37,9 +37,9 @@ use tokio::time::timeout;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Further connections wait. A node allows 4096 requests on the agent's one connection, and health checks need some.
 const CONNECTIONS_MAX: usize = 4000;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a caller may take to send a body, or leave a response unread.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 /// The headers that describe the caller's connection, or that would change how the node or the client treat the agent's.
 const DROPPED_HEADERS: [&str; 11] = [
     "connection",

@@ -26,9 +26,9 @@ const NODE_ERRORS: [&Code; 4] =
 const WRITE_GRACE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The `wait` of a blocking query that names none.
-const DEFAULT_WAIT: Duration = Duration::from_secs(300);
+const DEFAULT_WAIT: Duration = Duration::from_mins(5);
 /// No query blocks for longer.
-const WAIT_MAX: Duration = Duration::from_secs(600);
+const WAIT_MAX: Duration = Duration::from_mins(10);
 
 #[derive(Clone)]
 pub(crate) struct Forwarder {

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The last octets of the servers' addresses.
 const SERVERS: [u8; 3] = [212, 213, 214];
 const HTTP_PORT: u16 = 8500;
-const STARTS_WITHIN: Duration = Duration::from_secs(60);
+const STARTS_WITHIN: Duration = Duration::from_mins(1);
 
 /// A Consul cluster. Dropping it kills the servers and removes their data.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-const STARTS_WITHIN: Duration = Duration::from_secs(300);
+const STARTS_WITHIN: Duration = Duration::from_mins(5);
 
 /// A linearizable read. Returns whether the key exists.
 pub async fn get(channel: Channel, key: String) -> Res<bool> {

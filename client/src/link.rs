@@ -12,7 +12,7 @@ const PROGRESS_BYTES: usize = 16 << 10;
 /// How long after the last progress a transfer is over. The socket's buffer drains in this time.
 const PROGRESS_GAP_MAX: Duration = Duration::from_secs(5);
 /// How much progress can add to a timeout: enough for 64 MiB at 2 Mbit/s.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
+const TRANSFER_TIME_MAX: Duration = Duration::from_mins(5);
 
 /// Shared by all connections to a node.
 #[derive(Debug, Default)]

@@ -20,7 +20,7 @@ const RESOLVE_INTERVAL_JOINED: Duration = Duration::from_secs(30);
 /// and lists itself bootstraps its own ring, unless its former ring reclaims it during probation.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// After a seed host is lost, names are resolved at every check for this long, then less often.
-const FAST_RESOLVE_PERIOD: Duration = Duration::from_secs(600);
+const FAST_RESOLVE_PERIOD: Duration = Duration::from_mins(10);
 const RESOLVE_INTERVAL_LOST: Duration = Duration::from_secs(1);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -7,7 +7,7 @@ use core::time::Duration;
 /// How long a cause must last. The others have then reported whether they share it.
 pub const ONSET: Duration = Duration::from_secs(3);
 /// The hold time starts over after this long without the cause.
-const FORGET_AFTER: Duration = Duration::from_secs(3600);
+const FORGET_AFTER: Duration = Duration::from_hours(1);
 
 /// A state that ends later than its cause. Each recurrence holds for the next delay of a [`Backoff`].
 #[derive(Debug, Default)]

@@ -67,7 +67,7 @@ const WORK_PER_ROUND_BYTE: usize = 32;
 const OVERDUE: Time = Time(0);
 
 /// The staged copy of a restore is discarded after this long without a step.
-pub const RESTORE_IDLE_MAX: Duration = Duration::from_secs(60);
+pub const RESTORE_IDLE_MAX: Duration = Duration::from_mins(1);
 
 /// A key, lease or restore that expires. The index distinguishes it from later ones with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -40,7 +40,7 @@ const HTTP_PORT: u16 = 8500;
 const NXDOMAIN: u8 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// In an empty ring, a service may be complete only when the last of all agents has returned.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Settings {

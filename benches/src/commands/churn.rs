@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 const PERIODS: u32 = 16;
 const SAMPLES_PER_PERIOD: u32 = 12;
 const RESTARTED: usize = NODES - 1;
-const RECOVERS_WITHIN: Duration = Duration::from_secs(180);
+const RECOVERS_WITHIN: Duration = Duration::from_mins(3);
 /// History is limited so that it stops growing within the first minutes.
 const FLAGS: [&str; 6] = ["--max-memory", "1GiB", "--history-retention", "2m", "--history-bytes-max", "4MiB"];
 /// A partition keeps some memory from its first session, TTL or collection on. With all 1024, that would grow throughout the run.

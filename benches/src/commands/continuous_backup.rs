@@ -31,7 +31,7 @@ const CPU_ROUNDS: u32 = 5;
 const CPU_LEAD: Duration = Duration::from_secs(2);
 /// The nodes are killed this long before a delta would be published.
 const KILL_LEAD: Duration = Duration::from_millis(700);
-const TIMEOUT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_mins(15);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {

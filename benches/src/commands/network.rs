@@ -29,7 +29,7 @@ const ADAPTS_WITHIN: Duration = Duration::from_secs(2);
 const IDLE_TIMES: u32 = 3;
 /// Traffic stays higher for a while after a join, so an idle cluster gets this much more time to settle.
 const IDLE_AFTER: Duration = Duration::from_secs(35);
-const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
+const MONTH: Duration = Duration::from_hours(30 * 24);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 const PARTITIONS: usize = 1024;
 /// The last octet of the first node's address.
 const FIRST_HOST: u8 = 2;
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(5);
 const WRITES_PER_SECOND: u32 = 20;
 const LISTINGS: u32 = 50;
 const LISTED_KEYS: usize = 10;

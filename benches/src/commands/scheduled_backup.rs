@@ -24,8 +24,8 @@ const BATCH_KEYS: usize = 500;
 const CLIENTS: u64 = 8;
 /// The load checks this often whether to stop.
 const SLICE: Duration = Duration::from_millis(250);
-const TIMEOUT: Duration = Duration::from_secs(120);
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_mins(2);
+const BACKUP_TIMEOUT: Duration = Duration::from_mins(30);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {

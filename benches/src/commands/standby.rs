@@ -24,7 +24,7 @@ const BATCH_KEYS: usize = 500;
 const STEADY_BATCH_KEYS: usize = 100;
 const STEADY_PAUSE: Duration = Duration::from_millis(100);
 const DELTA_INTERVAL: Duration = Duration::from_secs(10);
-const TIMEOUT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_mins(15);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {

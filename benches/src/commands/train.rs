@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 const PHASES: [(usize, usize); 2] = [(3, 3), (48, 2)];
 /// Calls fail when the machine stalls. Of each kind, at most one in so many may.
 const CALLS_PER_FAILURE_MIN: usize = 5;
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) fn run() -> Res<()> {
     for (is_durable, io_threads, with_tls) in

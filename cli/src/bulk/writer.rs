@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The TTL of the lease by which the destination's etcd collection is recognized.
-const PROBE_TTL: Duration = Duration::from_secs(60);
+const PROBE_TTL: Duration = Duration::from_mins(1);
 
 /// A change of one key.
 #[derive(Debug)]

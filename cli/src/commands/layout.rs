@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The command stops waiting after this long without a finished move. The ring keeps trying.
-const STALL_TIME: Duration = Duration::from_secs(120);
+const STALL_TIME: Duration = Duration::from_mins(2);
 
 /// Show or change the number of copies of each key.
 ///

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The keys that the question shows.
 const SHOWN_MAX: usize = 20;
 /// One call may read and write as much as the history holds.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Put back what revisions of a collection replaced.
 #[derive(Debug, Args)]

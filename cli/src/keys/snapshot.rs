@@ -6,7 +6,7 @@ use errors::Diagnostic;
 use std::time::Duration;
 
 /// The longest life that a node grants, because the output may go to a slow reader.
-pub(crate) const TTL: Duration = Duration::from_secs(600);
+pub(crate) const TTL: Duration = Duration::from_mins(10);
 
 /// Opens a snapshot if one is wanted.
 pub(crate) async fn open_if(kv: &Client, is_wanted: bool) -> Result<Option<Snapshot>, Diagnostic> {

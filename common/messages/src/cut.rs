@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use store::TxId;
 
 /// The longest life of a snapshot.
-pub const CLIENT_SNAPSHOT_TTL_MAX: Duration = Duration::from_secs(600);
+pub const CLIENT_SNAPSHOT_TTL_MAX: Duration = Duration::from_mins(10);
 /// The most cuts that a node keeps for snapshots. A write saves the former state of its key in each.
 pub const CUTS_MAX: usize = 32;
 

@@ -20,11 +20,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// A longer timeout of a check is cut to this.
-pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_mins(1);
 /// The most requests of one run, as in Consul.
 const REQUESTS_MAX: usize = 10;
 /// How long the trusted CAs are used before their files are read again.
-const TRUST_AGE_MAX: Duration = Duration::from_secs(60);
+const TRUST_AGE_MAX: Duration = Duration::from_mins(1);
 /// The metadata services of AWS over IPv6 and of Alibaba Cloud, which are not link-local.
 const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 const METADATA_V4: Ipv4Addr = Ipv4Addr::new(100, 100, 100, 200);

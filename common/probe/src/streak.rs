@@ -4,7 +4,7 @@ use core::time::Duration;
 use formats::discovery::records::{ProbeThresholds, Status};
 
 /// How often the changed output of a check that stays failing is written.
-pub const OUTPUT_INTERVAL: Duration = Duration::from_secs(60);
+pub const OUTPUT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The numbers of consecutive results. One of them is 0.
 #[derive(Debug, Default)]

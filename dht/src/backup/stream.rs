@@ -30,7 +30,7 @@ const PAGES_PER_REQUEST: usize = 8;
 /// A backup ends at this many requests in a row with a page that has missed its deadline.
 const LATE_REQUESTS_MAX: u32 = 5;
 /// A backup is forgotten after this long without a request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The partitions of a cut.

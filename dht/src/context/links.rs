@@ -47,7 +47,7 @@ const RATE_PERIOD: Duration = Duration::from_millis(500);
 /// A link without a report for this long is idle, and its last rate no longer holds.
 const RATE_VALID_FOR: Duration = Duration::from_secs(3);
 /// The transport has closed a link that has had no report for this long.
-const FORGET_AFTER: Duration = Duration::from_secs(120);
+const FORGET_AFTER: Duration = Duration::from_mins(2);
 
 /// A rate that is measured over successive periods.
 #[derive(Clone, Copy, Debug, Default)]

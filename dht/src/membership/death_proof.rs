@@ -27,7 +27,7 @@ use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeMap;
 
 /// How long the address of a missing member is probed.
-const PROBE_DURATION: Duration = Duration::from_secs(3600);
+const PROBE_DURATION: Duration = Duration::from_hours(1);
 /// For each this many nodes in the ring, a node waits one more interval between probes, so that the probes of all nodes do not
 /// overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;

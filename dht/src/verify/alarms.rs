@@ -25,9 +25,9 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
 /// How long the status shows a replica that has diverged. It is repaired much sooner, but its cause may remain.
-const REPORTED_FOR: Duration = Duration::from_secs(600);
+const REPORTED_FOR: Duration = Duration::from_mins(10);
 /// For this long after a verdict, snapshots are taken only from its majority. Later, the partition may have other members.
-const MAJORITY_ONLY_FOR: Duration = Duration::from_secs(60);
+const MAJORITY_ONLY_FOR: Duration = Duration::from_mins(1);
 /// How often a leader repeats its disputes.
 const DISPUTE_INTERVAL: Duration = Duration::from_secs(10);
 /// A dispute that no leader has repeated for this long is forgotten.

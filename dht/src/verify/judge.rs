@@ -31,7 +31,7 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
 /// How long a choice waits for each replica that it replaces.
-const CHOICE_STEP_TIMEOUT: Duration = Duration::from_secs(600);
+const CHOICE_STEP_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The replica that an operator has chosen in a dispute.
 #[derive(Debug)]

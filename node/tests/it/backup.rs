@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use v1::collections_client::CollectionsClient;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/backup/tests/data");
 

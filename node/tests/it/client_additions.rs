@@ -11,7 +11,7 @@ use std::time::Duration;
 const KINDS: [Option<&str>; 2] = [None, Some("c")];
 
 async fn connect(node: &FaultyNode) -> Client {
-    Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(60)).connect().await.unwrap()
+    Client::builder([node.addr.to_string()]).deadline(Duration::from_mins(1)).connect().await.unwrap()
 }
 
 fn part(tx: &Transaction, kind: Option<&str>) -> Transaction {
@@ -113,7 +113,7 @@ async fn additions_are_applied_once_if_the_response_is_lost_also_before_an_upgra
 async fn additions_need_the_lock_that_their_transaction_holds() {
     let node = FaultyNode::start().await;
     let kv = &connect(&node).await;
-    let lock = kv.collection("c").lock("leader", Duration::from_secs(60)).await.unwrap();
+    let lock = kv.collection("c").lock("leader", Duration::from_mins(1)).await.unwrap();
     let holding = kv.holding(&lock);
     let body = |tx: Transaction| async move {
         tx.incr("n", &Value::int(1)).await?;

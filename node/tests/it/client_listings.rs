@@ -9,7 +9,7 @@ use std::time::Duration;
 
 async fn start() -> (FaultyNode, Client) {
     let node = FaultyNode::start().await;
-    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(60));
+    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_mins(1));
     (node, builder.connect().await.unwrap())
 }
 
@@ -46,7 +46,7 @@ async fn a_count_of_plain_keys_is_checked_however_the_closure_ends() {
 #[tokio::test]
 async fn bookings_that_hold_a_lease_never_pass_their_limit() {
     let (_node, kv) = start().await;
-    let lease = kv.collection("c").lease(Duration::from_secs(60)).await.unwrap();
+    let lease = kv.collection("c").lease(Duration::from_mins(1)).await.unwrap();
     let holding = &kv.holding(&lease);
     let book = |guest: u32| async move {
         let body = |tx: Transaction| async move {

@@ -188,7 +188,7 @@ async fn fragmented_messages_are_accepted_and_compressed_ones_rejected() {
 async fn expensive_requests_do_not_block_small_writes() {
     let node = FaultyNode::start().await;
     // An unoptimised build takes seconds to convert the list, which may exceed the default deadline.
-    let connect = || Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120)).connect();
+    let connect = || Client::builder([node.addr.to_string()]).deadline(Duration::from_mins(2)).connect();
     let kv = connect().await.unwrap();
     let list = Value::encode(&Data::List(vec![Data::Int(5.into()); 200_000]));
     let began = thread_cpu_time();

@@ -18,7 +18,7 @@ async fn start() -> (FaultyNode, Client) {
 }
 
 async fn connect(node: FaultyNode) -> (FaultyNode, Client) {
-    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120));
+    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_mins(2));
     (node, builder.connect().await.unwrap())
 }
 

@@ -56,7 +56,7 @@ fn a_blocking_query_ends_with_a_change_of_its_service_or_at_its_timeout() {
             waiting.join().unwrap()
         });
         assert_eq!(changed.body.matches("\"Port\":80").count(), instances, "{changed:?}");
-        assert!(began.elapsed() < Duration::from_secs(60));
+        assert!(began.elapsed() < Duration::from_mins(1));
         assert_eq!(watch(&index, "60s").body, changed.body, "an old index does not block");
         index = changed.header("x-consul-index").to_owned();
     }

@@ -80,7 +80,7 @@ async fn a_thousand_clients_on_one_key_all_commit_without_wasting_runs() {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         let builder =
-            Client::builder(nodes.iter().map(|node| node.endpoint())).deadline(Duration::from_secs(120));
+            Client::builder(nodes.iter().map(|node| node.endpoint())).deadline(Duration::from_mins(2));
         connections.push(builder.connect().await.unwrap());
     }
     for collection in [None, Some("c")] {

@@ -32,7 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 
 /// The timeout of each wait.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn channel(node: &Node) -> Channel {
     Endpoint::from_shared(format!("http://{}:8000", node.ip())).unwrap().connect_lazy()

@@ -8,7 +8,7 @@ use client::{Client, Condition, Listing, Operation, Start, Ttl, Value};
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reverse_listing_has_every_key_once_over_many_pages() {

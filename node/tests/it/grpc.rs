@@ -220,7 +220,7 @@ async fn the_total_value_size_of_a_batch_response_is_bounded() {
 async fn large_lists_round_trip() {
     let node = FaultyNode::start().await;
     // An unoptimised build takes seconds to convert the list, which may exceed the default deadline.
-    let kv = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(120));
+    let kv = Client::builder([node.addr.to_string()]).deadline(Duration::from_mins(2));
     let kv = kv.connect().await.unwrap();
     for n in [1, 1000, 100_000, 200_000] {
         let list = Value::encode(&Data::List(vec![Data::Int(5.into()); n]));

@@ -107,7 +107,7 @@ async fn replies_do_not_pile_up_in_front_of_a_thread() {
     for mut kv in clients.into_iter().cycle().take(1600) {
         let range = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let mut range = tonic::Request::new(range);
-        range.set_timeout(std::time::Duration::from_secs(60));
+        range.set_timeout(std::time::Duration::from_mins(1));
         calls.spawn(async move { kv.range(range).await.is_ok() });
     }
     let answered = calls.join_all().await.into_iter().filter(|is_ok| *is_ok).count();

@@ -296,7 +296,7 @@ async fn a_lock_gives_up_leaves_the_queue_and_names_what_blocks_it() {
     let node = launch::node();
     let sh = Shell::of(&node);
     let locks = client::Client::connect([node.endpoint()]).await.unwrap().collection("locks");
-    let held = locks.lock("job", std::time::Duration::from_secs(60)).await.unwrap();
+    let held = locks.lock("job", std::time::Duration::from_mins(1)).await.unwrap();
     for wait in ["0s", "300ms"] {
         let refused = sh.run(&format!("lock job --ttl 1m --wait {wait} -- echo ran"));
         refused.says(13, &format!("held by the key \"job/{:x}\"", held.lease().id()));

@@ -20,7 +20,7 @@ use tokio::task::{JoinSet, block_in_place, spawn_blocking};
 
 async fn connect(nodes: &[Node]) -> Client {
     let builder = Client::builder(nodes.iter().map(Node::endpoint));
-    builder.deadline(Duration::from_secs(60)).connect().await.unwrap()
+    builder.deadline(Duration::from_mins(1)).connect().await.unwrap()
 }
 
 async fn count(kv: &Client, prefix: &str) -> u64 {

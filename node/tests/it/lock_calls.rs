@@ -51,11 +51,11 @@ async fn calls_and_the_rust_client_share_one_queue_with_rising_tokens() {
     let node = launch::node();
     let addr = node.client_addr();
     let locks = Client::connect([node.endpoint()]).await.unwrap().collection("locks");
-    let first = locks.lock("job", Duration::from_secs(600)).await.unwrap();
+    let first = locks.lock("job", Duration::from_mins(10)).await.unwrap();
     let request = contender(addr).await;
     let second = wait_at(addr, &request, 2).await;
     let third =
-        tokio::spawn(async move { locks.lock("job", Duration::from_secs(600)).await.unwrap().token() });
+        tokio::spawn(async move { locks.lock("job", Duration::from_mins(10)).await.unwrap().token() });
     await_queue_length(addr, 3).await;
     assert!(!second.is_finished());
 

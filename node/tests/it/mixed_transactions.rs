@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 /// The requests that have reached a node.
 #[derive(Clone, Default)]
@@ -66,7 +66,7 @@ impl Runs {
 }
 
 async fn connect(node: FaultyNode) -> (FaultyNode, Client) {
-    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(60));
+    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_mins(1));
     (node, builder.connect().await.unwrap())
 }
 

@@ -58,7 +58,7 @@ async fn every_node_reports_the_time_that_a_key_has_left() {
     let ring = launch::ring::<3>();
     let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
     kv.put("lasting", Value::int(1)).await.unwrap();
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let version = kv.put_for("session", Value::int(7), Condition::Always, hour).await.unwrap();
     tokio::time::sleep(Duration::from_millis(300)).await;
     for endpoint in ring.iter().map(Node::endpoint) {
@@ -77,7 +77,7 @@ async fn every_node_reports_the_time_that_a_key_has_left() {
 async fn a_key_that_transactions_write_with_a_ttl_is_never_reported_without_one() {
     let ring = launch::ring::<3>();
     let kv = Client::connect(ring.iter().map(Node::endpoint)).await.unwrap();
-    let put = |key| Operation::put_for(key, &Value::int(1), Condition::Always, Duration::from_secs(3600));
+    let put = |key| Operation::put_for(key, &Value::int(1), Condition::Always, Duration::from_hours(1));
     let puts = ["a", "b", "c", "d"].map(put);
     kv.commit(&puts).await.unwrap();
     let write = async { while kv.commit(&puts).await.is_ok() {} };

@@ -26,7 +26,7 @@ struct RawResponse {
 impl Socket {
     fn open(addr: SocketAddr) -> Socket {
         let stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
         Socket(stream)
     }
 

@@ -66,7 +66,7 @@ async fn large_values_long_keys_ttls_and_collections_are_those_of_the_snapshot()
     let (large, names) = (Value::bytes(&vec![7; 2 << 20]), keys(&"l".repeat((64 << 10) - 4), 3));
     put_all(&kv, &names, &large).await;
     for key in ["t/changed", "t/kept"] {
-        kv.put_for(key, Value::int(1), Condition::Always, Duration::from_secs(600)).await.unwrap();
+        kv.put_for(key, Value::int(1), Condition::Always, Duration::from_mins(10)).await.unwrap();
     }
     kv.collection("jobs").put("a", &Value::int(1)).await.unwrap();
     let snapshot = kv.snapshot().await.unwrap();

@@ -58,7 +58,7 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
 async fn a_stale_listing_with_values_has_them_with_their_ttls_in_both_directions() {
     let node = launch::node();
     let kv = Client::connect([node.endpoint()]).await.unwrap();
-    let (hour, key) = (Duration::from_secs(3600), |n: i64| format!("k/{n:03}"));
+    let (hour, key) = (Duration::from_hours(1), |n: i64| format!("k/{n:03}"));
     for is_reversed in [false, true] {
         let put = |n| Operation::put_for(&key(n), &Value::int(n), Condition::Always, hour);
         let puts: Vec<Operation> = (0..300).map(put).collect();

@@ -12,10 +12,10 @@ use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn connect(node: &Node) -> Client {
-    Client::builder([node.endpoint()]).deadline(Duration::from_secs(60)).connect().await.unwrap()
+    Client::builder([node.endpoint()]).deadline(Duration::from_mins(1)).connect().await.unwrap()
 }
 
 async fn fill(kv: &Client, names: impl IntoIterator<Item = impl AsRef<str>>) {

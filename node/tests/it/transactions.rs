@@ -133,7 +133,7 @@ async fn concurrent_transfers_preserve_the_total() {
     for client in 0..8u64 {
         let at = ring[usize::try_from(client % 3).unwrap()].endpoint();
         work.spawn(async move {
-            let kv = Client::builder([at]).deadline(Duration::from_secs(60)).connect().await.unwrap();
+            let kv = Client::builder([at]).deadline(Duration::from_mins(1)).connect().await.unwrap();
             for n in 0..TRANSFERS {
                 let (from, to) = ((client * 7 + n) % ACCOUNTS, (client * 3 + n * 5 + 1) % ACCOUNTS);
                 if from == to {
@@ -179,7 +179,7 @@ async fn sixteen_writers_of_the_same_keys_all_finish() {
         for client in 0..16usize {
             let at = ring[client % 3].endpoint();
             work.spawn(async move {
-                let kv = Client::builder([at]).deadline(Duration::from_secs(600)).connect().await.unwrap();
+                let kv = Client::builder([at]).deadline(Duration::from_mins(10)).connect().await.unwrap();
                 let mut attempts = 0u64;
                 for _ in 0..10 {
                     let tries = std::sync::atomic::AtomicU64::new(0);

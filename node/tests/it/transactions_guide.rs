@@ -37,7 +37,7 @@ async fn the_examples_keep_their_invariants_under_concurrent_calls() {
     assert_eq!(successes(try_join_all(callers.map(|guest| book(kv, guest, 2))).await.unwrap()), 2);
 
     let control = kv.collection("control");
-    let lock = control.lock("planner", Duration::from_secs(60)).await.unwrap();
+    let lock = control.lock("planner", Duration::from_mins(1)).await.unwrap();
     let lease = lock.lease().id();
     assert_eq!(successes(try_join_all(callers.map(|_| claim(kv, "7", lease))).await.unwrap()), 1);
     assert_eq!(publish(kv, &lock, "new").await, Ok(()));

@@ -24,9 +24,9 @@ const ID_BYTES_MAX: usize = 512;
 /// Responses repeat the notes of a node's check for each of its instances.
 const NOTES_BYTES_MAX: usize = 2 << 10;
 const HEADERS_MAX: usize = 100;
-const DURATION_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+const DURATION_MAX: Duration = Duration::from_hours(3660 * 24);
 /// As in Consul. A new check is critical, so a shorter time could deregister an instance that is only starting.
-const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
+const DEREGISTER_AFTER_MIN: Duration = Duration::from_mins(1);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const SCRIPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 

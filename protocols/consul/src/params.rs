@@ -10,8 +10,8 @@ use runtime::budget::Account;
 use service::discovery::STALE_AFTER;
 
 /// Consul's default and limit for `wait`.
-const WAIT_DEFAULT: Duration = Duration::from_secs(300);
-const WAIT_MAX: Duration = Duration::from_secs(600);
+const WAIT_DEFAULT: Duration = Duration::from_mins(5);
+const WAIT_MAX: Duration = Duration::from_mins(10);
 /// How often a waiting query checks that its caller still has access, and that the node still has a quorum if it needs one.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const INDEX_PATIENCE: Duration = Duration::from_secs(5);
@@ -244,7 +244,7 @@ mod tests {
         let params =
             Params::parse("index=7&stale=&wait=120000ms&tag=a%3Db+c&tag=d&passing=1&filter=&near=_agent")
                 .unwrap();
-        assert_eq!((params.index, params.wait), (7, Duration::from_secs(120)));
+        assert_eq!((params.index, params.wait), (7, Duration::from_mins(2)));
         assert_eq!(
             (params.consistency, params.tags),
             (Consistency::Stale(Duration::MAX), vec!["a=b c".into(), "d".into()])

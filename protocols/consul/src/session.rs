@@ -24,7 +24,7 @@ use tonic::body::Body;
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 /// Consul's limits and default.
-const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(24 * 3600);
+const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_hours(24);
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 /// A smaller number as `LockDelay` counts seconds, and a larger one nanoseconds.
 const LOCK_DELAY_NS_MIN: u64 = 1000;

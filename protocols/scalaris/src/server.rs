@@ -39,7 +39,7 @@ use std::sync::atomic::AtomicBool;
 use tokio::time::Instant;
 
 /// Calls of a batch that have not started after this time are not executed.
-const BATCH_TIME_MAX: Duration = Duration::from_secs(60);
+const BATCH_TIME_MAX: Duration = Duration::from_mins(1);
 
 /// The remaining calls of a batch are not executed once its responses exceed this size.
 const BATCH_BYTES_MAX: usize = 64 << 20;

@@ -72,7 +72,7 @@ impl Default for DetectorConfig {
             table_members_max: 256,
             members_max: 4096,
             relays_max: 256,
-            forget_after: Duration::from_secs(3600),
+            forget_after: Duration::from_hours(1),
         }
     }
 }

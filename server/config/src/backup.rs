@@ -9,7 +9,7 @@ use ring::RingId;
 use std::path::PathBuf;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-const INTERVAL_MAX: Duration = Duration::from_secs(365 * 86_400);
+const INTERVAL_MAX: Duration = Duration::from_hours(365 * 24);
 const DELTA_INTERVAL: Duration = Duration::from_secs(10);
 /// S3 allows keys of 1024 bytes, which include the name of the file.
 const PATH_BYTES_MAX: usize = 900;

@@ -92,7 +92,7 @@ impl Default for DiscoverySettings {
         DiscoverySettings {
             zone: ZONE.to_owned(),
             datacenter: DATACENTER.to_owned(),
-            dns_stale_max: Duration::from_secs(24 * 3600),
+            dns_stale_max: Duration::from_hours(24),
             trusted_proxies: Networks::default(),
             recursion: Recursion {
                 recursors: Vec::new(),

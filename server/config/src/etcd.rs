@@ -13,7 +13,7 @@ const LISTENERS_MAX: usize = 256;
 const OPERATIONS_CEILING: usize = 4096;
 /// etcd has the same minimum.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_hours(24);
 
 /// An additional client address, for etcd clients.
 #[derive(Clone, Debug, PartialEq, Eq)]

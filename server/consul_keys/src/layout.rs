@@ -223,7 +223,7 @@ pub struct Ties {
 
 impl SessionRecord {
     /// As in Consul, a longer lock delay is accepted but has no further effect.
-    const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
+    const LOCK_DELAY_MAX: Duration = Duration::from_mins(1);
 
     /// The delay record for each of its locks, if it has a lock delay.
     pub fn delay(&self) -> Option<DelayRecord> {

@@ -36,7 +36,7 @@ use std::sync::Arc;
 const PAGES_MAX: usize = 5000;
 const PAGE_KEYS_MAX: usize = 1000;
 /// A search for the first few files may have to pass the delete markers of months, at some 30,000 a second.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(180);
+const SEARCH_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(crate) struct S3 {
     client: Arc<S3Client>,

@@ -22,7 +22,7 @@ use runtime::offload;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 /// How long a body may take to arrive, beyond what its size needs on a slow link.
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIME_MAX: Duration = Duration::from_mins(1);
 /// The time that each byte adds to that: what it takes at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
 /// A large request holds its memory from its announcement on. It loses that when nothing more has arrived for this long.

@@ -57,7 +57,7 @@ mod tests {
     fn timeouts_are_read_as_grpc_writes_them() {
         assert_eq!(parsed("5S"), Some(Duration::from_secs(5)));
         assert_eq!(parsed("250m"), Some(Duration::from_millis(250)));
-        assert_eq!(parsed("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        assert_eq!(parsed("99999999H"), Some(Duration::from_hours(99999999)));
         for wrong in ["", "S", "5", "5x", "-5S", "+5S", "123456789S"] {
             assert_eq!(parsed(wrong), None, "{wrong:?}");
         }

@@ -66,15 +66,15 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How long to wait for the headers of the next HTTP/1.1 request. Scalaris clients keep one connection open
 /// through long pauses, and not all of them reconnect if it was closed.
-pub const HEAD_TIMEOUT: Duration = Duration::from_secs(600);
+pub const HEAD_TIMEOUT: Duration = Duration::from_mins(10);
 /// Closes connections that never send anything, because they use up slots.
-const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How much longer such a connection is kept once shutdown has begun.
 const FIRST_BYTE_AT_SHUTDOWN: Duration = Duration::from_secs(1);
 /// At shutdown, how long TCP handshakes in progress may take to complete.
 const ACCEPT_GRACE: Duration = Duration::from_millis(20);
 /// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
-const UNREAD_MAX: Duration = Duration::from_secs(60);
+const UNREAD_MAX: Duration = Duration::from_mins(1);
 /// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
 /// not distinguish it from a client that has gone.
 pub const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);

@@ -36,7 +36,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 const REMIND_INTERVAL: i64 = 86_400;
 
 /// Failed handshakes of clients are logged as a warning at most this often per error code.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The TLS configurations that are in force.
 #[derive(Debug)]

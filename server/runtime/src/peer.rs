@@ -154,7 +154,7 @@ impl Default for PeerOptions {
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_millis(200),
             unreachable_after: Duration::from_secs(3),
-            idle_after: Duration::from_secs(60),
+            idle_after: Duration::from_mins(1),
             unacknowledged_max: Duration::from_millis(1500),
             connections_max: 4096,
             secure: None,

@@ -4,7 +4,7 @@ use crate::{Change, CollectionEdit, Condition, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-const INTERVAL: Duration = Duration::from_secs(300);
+const INTERVAL: Duration = Duration::from_mins(5);
 const ROUND_BYTES: usize = 64 << 10;
 
 fn at(ms: u64) -> Time {
@@ -85,7 +85,7 @@ fn the_timers_of_overwritten_keys_do_not_pile_up() {
     let (mut log, mut timers) = (TestLog::new(), ExpiryTimers::new(INTERVAL));
     for ms in 0..10_000 {
         let expiring = put_for(&mut log, "k", 3_600_000);
-        timers.schedule(at(ms), &log.records, expiring, Duration::from_secs(3600));
+        timers.schedule(at(ms), &log.records, expiring, Duration::from_hours(1));
     }
     assert!(timers.timers.len() + timers.checks.len() < 3 * STALE_TIMERS_MAX);
 }
@@ -173,7 +173,7 @@ fn many_leases_are_checkpointed_started_and_swept_in_slices() {
     assert!(
         leases
             .iter()
-            .all(|lease| next.remaining(at(0), &log.records, lease) == Some(Duration::from_secs(600)))
+            .all(|lease| next.remaining(at(0), &log.records, lease) == Some(Duration::from_mins(10)))
     );
     let renewed = &leases[499];
     next.resume(at(0), &log.records, renewed);

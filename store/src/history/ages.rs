@@ -106,7 +106,7 @@ mod tests {
             let (age, real) = (ages.age(now, index), now.since(at(index)));
             assert!(age <= real && age + RESOLUTION * 5 >= real * 3 / 4, "{index}: {age:?} for {real:?}");
         }
-        let old = ages.last_older_than(now, Duration::from_secs(600)).unwrap();
+        let old = ages.last_older_than(now, Duration::from_mins(10)).unwrap();
         assert!((11_000..=12_000).contains(&old), "{old}");
     }
 

@@ -20,7 +20,7 @@ const VALUE_BYTES: usize = 32 << 10;
 const FULL: &str = "KV-OP-004";
 /// The client retries a refused write until this deadline.
 const DEADLINE: Duration = Duration::from_secs(1);
-const FILL_TIMEOUT: Duration = Duration::from_secs(60);
+const FILL_TIMEOUT: Duration = Duration::from_mins(1);
 /// A follower that is killed before it has stored the latest decisions may need more snapshots than a disk without
 /// space takes. It then waits for space, and the ring is not fully replicated.
 const DECISIONS_STORED_AFTER: Duration = Duration::from_millis(1500);

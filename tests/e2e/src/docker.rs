@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The network of the three-container example.
 pub const SUBNET: &str = "10.2.1.0/24";
 /// A swarm frees a stopped container's address only after a moment.
-const ADDRESS_FREED_WITHIN: Duration = Duration::from_secs(60);
+const ADDRESS_FREED_WITHIN: Duration = Duration::from_mins(1);
 
 /// Why container tests cannot run here, if they cannot.
 pub fn missing() -> Option<String> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The default distribution port.
 pub const ERLANG_PORT: u16 = 14194;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const NAME: &str = "client@localhost";
 const PASS_THROUGH: u8 = 112;
 

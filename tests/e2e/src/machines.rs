@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Generous, because a restarted engine first waits for the other engines.
-const STARTS_WITHIN: Duration = Duration::from_secs(60);
+const STARTS_WITHIN: Duration = Duration::from_mins(1);
 const LOG_LINES: usize = 10;
 
 fn log_path(address: Ipv4Addr) -> String {

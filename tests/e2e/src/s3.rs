@@ -77,7 +77,7 @@ impl S3 {
             url: format!("http://{addr}"),
             _data: data,
         };
-        until("SeaweedFS stores an object", Duration::from_secs(120), || {
+        until("SeaweedFS stores an object", Duration::from_mins(2), || {
             std::thread::sleep(Duration::from_millis(500));
             _ = s3.curl(BUCKET, &["-X", "PUT"]);
             s3.curl(&format!("{BUCKET}/ready"), &["-T", &users_file.to_string_lossy()])

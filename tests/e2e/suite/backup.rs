@@ -30,7 +30,7 @@ const BALANCE: i64 = 1000;
 const TELLERS: u64 = 8;
 /// Keys of 64 KiB that make a backup last long enough to be hit by a kill.
 const BALLAST_KEYS: u64 = 200;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn text(error: impl ToString) -> String {
     error.to_string()
@@ -156,7 +156,7 @@ pub(crate) fn etcd_snapshots() -> Res<()> {
         let path = file("snapshot")?;
         runtime.block_on(async {
             let old = connect(&source).await?.collection("etcd");
-            let lease = old.grant(Duration::from_secs(600)).await.map_err(text)?;
+            let lease = old.grant(Duration::from_mins(10)).await.map_err(text)?;
             let edit =
                 client::Edit::new().put("a", &Value::string("x")).put_with("b", &Value::bytes(&[255]), lease);
             old.edit(edit).await.map_err(text)?;

@@ -74,7 +74,7 @@ pub(crate) fn overview_of_fifty() -> Res<()> {
     ];
     run_script(
         "overview.py",
-        &Ring::processes(50).env(&settings).timeout(Duration::from_secs(180)).start_nodes()?,
+        &Ring::processes(50).env(&settings).timeout(Duration::from_mins(3)).start_nodes()?,
         "",
     )
 }

@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Generous, because a restarted machine's engine first has to find its swarm.
-pub(crate) const SETTLES_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const SETTLES_WITHIN: Duration = Duration::from_mins(1);
 /// Several times the probation after which a memory-only node creates a ring.
 const PROBATIONS: Duration = Duration::from_secs(3);
 

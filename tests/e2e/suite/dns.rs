@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 pub(crate) const PORT: u16 = 5300;
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Why these tests cannot run here, if so. `program` is the command that prints the version of the software under test.
 pub(crate) fn missing(program: &[&str]) -> Option<String> {

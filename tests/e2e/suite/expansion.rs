@@ -58,7 +58,7 @@ fn request(node: &Node, path: &str, kind: &str, connection: &str, body: &[u8]) -
 
 fn connect(node: &Node) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect(node.client_addr())?;
-    stream.set_read_timeout(Some(Duration::from_secs(120)))?;
+    stream.set_read_timeout(Some(Duration::from_mins(2)))?;
     Ok(stream)
 }
 

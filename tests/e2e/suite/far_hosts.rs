@@ -31,7 +31,7 @@ pub(crate) fn first_node_without_join_addresses() -> Res<()> {
     with_far_ring(|mut ring| {
         ring.take(0)?.kill()?;
         let node = ring.builder().clone().flags(&["--create"]).spawn_joining(0, &[])?;
-        let value = until("a read", Duration::from_secs(60), || Grpc::new(&node.endpoint())?.value("key"))?;
+        let value = until("a read", Duration::from_mins(1), || Grpc::new(&node.endpoint())?.value("key"))?;
         ensure(value.is_some(), || format!("it has created a second ring: {}", node.log()))
     })
 }

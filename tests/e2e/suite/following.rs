@@ -14,7 +14,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 const SHARES: usize = 4;
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_mins(3);
 /// The changes that the writers commit between two steps.
 const CHANGES_PER_STEP: i64 = 100;
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Where Debian installs the sources of Go's libraries.
 const GO_LIBRARIES: &str = "/usr/share/gocode";
 /// Longer than the TTL of the examples' leases, so that only renewals keep the lock.

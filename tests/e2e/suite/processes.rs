@@ -20,7 +20,7 @@ const FIRST_WRITE_WITHIN: Duration = Duration::from_secs(20);
 /// Writes must resume within this time after a crash.
 const GAP_MAX: Duration = Duration::from_secs(2);
 /// A new node must have received 64 MiB within this time, even on a loaded machine.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     nodes.into_iter().map(Node::endpoint).collect()

@@ -26,7 +26,7 @@ const VALUE_BYTES: usize = 25_000;
 const PAUSE: Duration = Duration::from_secs(3);
 /// Longer than a stopping node stays if it takes itself for unneeded.
 const OUTAGE: Duration = Duration::from_secs(10);
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 const FORMS: &[TransferForm] = &[TransferForm::ReadThenCommit, TransferForm::OneCall];
 
 pub(crate) fn memory_only() -> Res<()> {

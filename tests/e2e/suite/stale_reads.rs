@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const SETTLED_WITHIN: Duration = Duration::from_secs(60);
+const SETTLED_WITHIN: Duration = Duration::from_mins(1);
 /// Enough keys that a node of seven holds some of them and lacks others.
 const KEYS: usize = 24;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const VARIABLE: &str = "WIRE_TEST_UPGRADE_PATHS";
 /// Swarm needs minutes for a rolling update, or to restore its overlay network after all machines have failed.
-const SWARM_WITHIN: Duration = Duration::from_secs(180);
+const SWARM_WITHIN: Duration = Duration::from_mins(3);
 
 /// Why these cases do not run, if so.
 pub(crate) fn missing() -> Option<String> {

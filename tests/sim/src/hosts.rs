@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Condition, Key, Value};
 
 /// The timeout of every wait in a script.
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_mins(1);
 /// The time in which the partitions of a stable ring join their shared logs.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(4);
 /// Fewer partitions than in production, because each is checked after every event.

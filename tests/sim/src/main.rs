@@ -219,7 +219,7 @@ thread_local! {
 }
 
 /// A run that takes this long may be livelocked: a node loops without simulated time advancing.
-const SLOW_RUN_THRESHOLD: Duration = Duration::from_secs(120);
+const SLOW_RUN_THRESHOLD: Duration = Duration::from_mins(2);
 
 /// The runs in progress, with their start times.
 #[derive(Default)]

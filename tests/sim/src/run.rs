@@ -64,11 +64,11 @@ use store::Key;
 use watchers::Watchers;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const FORM_TIME: Duration = Duration::from_secs(120);
-const LOAD_TIME: Duration = Duration::from_secs(900);
-const HEAL_TIME: Duration = Duration::from_secs(120);
+const FORM_TIME: Duration = Duration::from_mins(2);
+const LOAD_TIME: Duration = Duration::from_mins(15);
+const HEAL_TIME: Duration = Duration::from_mins(2);
 /// The time allowed for lagging replicas to catch up after faults have ended.
-const SWEEP_TIME: Duration = Duration::from_secs(60);
+const SWEEP_TIME: Duration = Duration::from_mins(1);
 /// High enough for twenty nodes that ping each other every few milliseconds.
 const EVENTS_MAX: u64 = 20_000_000;
 const TRIES_MAX: usize = 5;

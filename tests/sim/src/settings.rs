@@ -31,7 +31,7 @@ pub const CLOCK_ORIGIN_MS: u64 = 1_800_000_000_000;
 pub const FAILOVER_TIME: Duration = Duration::from_secs(5);
 
 /// A retention of commit ids that outlasts every run.
-const LONG_RETENTION: Duration = Duration::from_secs(24 * 3600);
+const LONG_RETENTION: Duration = Duration::from_hours(24);
 
 /// All parameters of a run.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use harness::poll::until;
 use harness::{Res, Ring};
 use std::time::Duration;
 
-const RESPONDS_WITHIN: Duration = Duration::from_secs(60);
+const RESPONDS_WITHIN: Duration = Duration::from_mins(1);
 const RESOURCES: [(&str, Tolerance); 4] = [
     ("anonymous memory, MB", Tolerance { level: Level::Median, fraction: 0.03, slack: 2.0 }),
     ("data in memory, MB", Tolerance { level: Level::Median, fraction: 0.05, slack: 0.5 }),

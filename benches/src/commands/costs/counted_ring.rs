@@ -17,7 +17,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(5);
 /// A ring has settled if no leader changes for this long.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 /// Valgrind unmaps the vDSO, but `prctl` still reports its address, and rustix would crash there. If strace makes that call fail at

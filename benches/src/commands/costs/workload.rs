@@ -19,7 +19,7 @@ const KEYS: u32 = 20_000;
 /// The transfers through each node. No two of them share an account.
 const TRANSFERS: u32 = 256;
 /// A node whose clock stands still never gives up an operation, so the client has to.
-const GROUP_TIMEOUT: Duration = Duration::from_secs(300);
+const GROUP_TIMEOUT: Duration = Duration::from_mins(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CountedOperation {

@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 
 /// The index of the server that joins, and so the number of those before it.
 pub(super) const JOINER: usize = 2;
-const STARTS_WITHIN: Duration = Duration::from_secs(60);
+const STARTS_WITHIN: Duration = Duration::from_mins(1);
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 /// By default, etcd's API refuses the large values.
 const REQUEST_BYTES_MAX: &str = "10000000";

@@ -18,7 +18,7 @@ use std::time::Duration;
 const FIRST_IP: Ipv4Addr = Ipv4Addr::new(10, 2, 1, 3);
 const ETCD_PEER_PORT: u16 = 2380;
 const CPU_PERIOD_US: u32 = 100_000;
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum System {

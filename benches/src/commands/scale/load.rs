@@ -27,7 +27,7 @@ const KEYS: u32 = 10_000;
 /// So many that conflicts are rare even among the clients of a large ring.
 const ACCOUNTS: u32 = 200_000;
 const AMOUNTS: [i64; 2] = [-1, 1];
-const RUN_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+const RUN_TIME_MAX: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScaleWorkload {

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const RECOVERS_WITHIN: Duration = Duration::from_secs(600);
+const RECOVERS_WITHIN: Duration = Duration::from_mins(10);
 /// More frequent scrapes would add much to the CPU time that is measured.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -21,7 +21,7 @@ const BATCH_KEYS: usize = 100;
 /// History is compacted after so many keys, because etcd would keep all of it.
 const KEYS_PER_COMPACTION: u32 = 10_000;
 /// A batch is repeated for this long, because it can fail while leaders change.
-const SUCCEEDS_WITHIN: Duration = Duration::from_secs(120);
+const SUCCEEDS_WITHIN: Duration = Duration::from_mins(2);
 const PAUSE: Duration = Duration::from_millis(100);
 
 fn text(error: impl ToString) -> String {

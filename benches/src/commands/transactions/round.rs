@@ -29,7 +29,7 @@ const BALANCE: i64 = 100;
 const BULK_PAUSE: Duration = Duration::from_millis(100);
 /// The transfers go on until the last of those has ended, but at most this much longer than the round.
 const OVERTIME_MAX: Duration = Duration::from_secs(10);
-const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+const RETRY_TIME_MAX: Duration = Duration::from_mins(1);
 
 /// How the clients of one process reach a system together.
 pub(super) enum Shared {

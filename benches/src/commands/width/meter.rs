@@ -17,7 +17,7 @@ const SETTLED_MS_MAX: f64 = 12.0;
 const SETTLINGS_MAX: u32 = 25;
 /// The time that `perf` gets to attach, and to write its file.
 const PERF_START_TIME: Duration = Duration::from_secs(1);
-const PERF_ENDS_WITHIN: Duration = Duration::from_secs(60);
+const PERF_ENDS_WITHIN: Duration = Duration::from_mins(1);
 
 /// The calls of one interface with one input.
 pub(crate) struct Round {

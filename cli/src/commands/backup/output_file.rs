@@ -31,7 +31,7 @@ const LABEL_CHARS_MAX: usize = 64;
 const PARTIAL_PREFIX: &str = ".kvnode-backup-";
 const PARTIAL_SUFFIX: &str = ".partial";
 /// Where a lock tells nothing, a partial file counts as abandoned after this long without a write.
-const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
 pub(super) struct OutputFile {
     directory: PathBuf,

@@ -24,7 +24,7 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) struct Rehearsal {
     /// The command's options, changed to reach this node.

@@ -41,7 +41,7 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 const BATCH_TIME: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A container that still runs this long after its stop signal has ignored it, and is registered again.
-const DRAIN_TIME_MAX: Duration = Duration::from_secs(120);
+const DRAIN_TIME_MAX: Duration = Duration::from_mins(2);
 
 /// The engine that the flag names, or else the variable.
 pub(super) fn engine(flag: Option<Engine>) -> Result<Engine, Diagnostic> {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The pause before the watch tries again to reach a node.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A watch that prints only changes repeats its position this often, so that the last one does not age out.
-const POSITION_INTERVAL: Duration = Duration::from_secs(60);
+const POSITION_INTERVAL: Duration = Duration::from_mins(1);
 /// The node's default for the events of one batch.
 const BATCH_EVENTS: u32 = 1000;
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 #[tokio::test]
 async fn only_the_latest_deadline_of_an_alarm_fires_and_only_once() {
     let (alarm, began) = (Alarm::new().unwrap(), Instant::now());
-    alarm.set(Duration::from_secs(600)).unwrap();
+    alarm.set(Duration::from_mins(10)).unwrap();
     let mut polls = 0;
     let fired = poll_fn(|context| {
         polls += 1;
@@ -27,7 +27,7 @@ async fn only_the_latest_deadline_of_an_alarm_fires_and_only_once() {
         Poll::Pending
     });
     fired.await;
-    assert!((Duration::from_millis(20)..Duration::from_secs(600)).contains(&began.elapsed()));
+    assert!((Duration::from_millis(20)..Duration::from_mins(10)).contains(&began.elapsed()));
 }
 
 #[test]

@@ -23,7 +23,7 @@ use store::backup::BackupEntry;
 
 const SOURCE_FLAGS: [&str; 4] = ["--backup-to", "saved", "--backup-every", "1s"];
 const NOT_A_STANDBY: &str = "was not created as a standby";
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()

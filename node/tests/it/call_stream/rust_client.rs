@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The results of one call of each kind, and of each common error, made at once. It leaves out versions.
 async fn everyday_results(kv: &Client) -> Vec<String> {
-    let (one, ttl) = (|| Value::int(1), Duration::from_secs(60));
+    let (one, ttl) = (|| Value::int(1), Duration::from_mins(1));
     for key in ["get", "delete", "swap", "differs", "exists", "ttl", "kept"] {
         kv.put(key, one()).await.unwrap();
     }

@@ -211,7 +211,7 @@ fn an_instance_that_stays_critical_is_deregistered_after_at_least_a_minute() {
     }
     thread::sleep(Duration::from_secs(55));
     wait_states(&node, "web", &["passing"]);
-    assert!(began.elapsed() >= Duration::from_secs(60));
+    assert!(began.elapsed() >= Duration::from_mins(1));
 }
 
 #[test]

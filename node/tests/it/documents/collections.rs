@@ -11,7 +11,7 @@ use std::time::Duration;
 async fn an_update_is_a_put_that_keeps_the_lease_and_fails_with_its_whole_edit() {
     let node = launch::node();
     let jobs = Client::connect([node.endpoint()]).await.unwrap().collection("jobs");
-    let (lease, one) = (jobs.grant(Duration::from_secs(600)).await.unwrap(), Value::int(1));
+    let (lease, one) = (jobs.grant(Duration::from_mins(10)).await.unwrap(), Value::int(1));
     jobs.edit(Edit::new().put_with("job", &document(json!({"state": "new"})), lease)).await.unwrap();
     let (mut watch, done) =
         (jobs.watch(Span::all(), None).await.unwrap(), Patch::Merge(document(json!({"state": "done"}))));
@@ -67,7 +67,7 @@ async fn an_undo_revives_no_lock_and_no_key_of_an_ended_lease() {
     let (c, v, ttl) = (
         Client::connect([node.endpoint()]).await.unwrap().collection("c"),
         Value::int(1),
-        Duration::from_secs(600),
+        Duration::from_mins(10),
     );
     let (kept, ended, _lock) =
         (c.lease(ttl).await.unwrap(), c.lease(ttl).await.unwrap(), c.lock("lock", ttl).await.unwrap());

@@ -16,7 +16,7 @@ fn a_node_reports_damaged_files_and_writes_them_again_from_memory() {
     for (name, offset) in [("a/identity", 12), ("a/0000000000000001.wal", 564)] {
         File::options().write(true).open(folder.path(name)).unwrap().write_all_at(b"rotten", offset).unwrap();
     }
-    node.node.wait_log("a synced batch is corrupt", Duration::from_secs(120)).unwrap();
+    node.node.wait_log("a synced batch is corrupt", Duration::from_mins(2)).unwrap();
     node.wait_log("was written again from memory");
     let (code, status) = node.cli(&["status"]);
     assert!(code == Some(8) && status.contains("has repaired damage"), "{status}");

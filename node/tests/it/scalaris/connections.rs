@@ -33,7 +33,7 @@ async fn a_closed_connection_is_released_even_if_the_core_never_replies() {
     stream.write_all(write("", "").as_bytes()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
     stream.shutdown().await.unwrap();
-    let end = tokio::time::timeout(Duration::from_secs(60), stream.read(&mut [0])).await;
+    let end = tokio::time::timeout(Duration::from_mins(1), stream.read(&mut [0])).await;
     assert_eq!(end.unwrap().unwrap(), 0);
 }
 

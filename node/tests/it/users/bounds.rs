@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 async fn connect(node: &Node, token: &str) -> Client {
-    Client::builder([node.endpoint()]).token(token).deadline(Duration::from_secs(60)).connect().await.unwrap()
+    Client::builder([node.endpoint()]).token(token).deadline(Duration::from_mins(1)).connect().await.unwrap()
 }
 
 /// A user whose token and prefix are its name.

@@ -7,7 +7,7 @@ use client::v1::LeasesRequest;
 use client::{Edit, Error, Range, Span, Value};
 use std::time::Duration;
 
-const TTL: Duration = Duration::from_secs(600);
+const TTL: Duration = Duration::from_mins(10);
 
 #[track_caller]
 fn assert_denied<T>(result: Result<T, Error>) {

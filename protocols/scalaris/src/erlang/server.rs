@@ -26,7 +26,7 @@ use tracing::{debug, warn};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Disconnects a client that reads nothing, or whose machine does not respond, for this long.
-const UNRESPONSIVE_MAX: Duration = Duration::from_secs(60);
+const UNRESPONSIVE_MAX: Duration = Duration::from_mins(1);
 /// How long calls in flight may take after the shutdown began.
 const DRAIN_MAX: Duration = Duration::from_secs(6);
 /// A frame may be this many times the largest value. A long string takes two bytes per character, and a call may have two values.

@@ -11,7 +11,7 @@ use core::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The upper limit for a client's timeout when waiting for the ring's size.
-const RING_SIZE_WAIT_MAX: Duration = Duration::from_secs(300);
+const RING_SIZE_WAIT_MAX: Duration = Duration::from_mins(5);
 /// The polling interval for the ring's size.
 const RING_SIZE_PAUSE: Duration = Duration::from_millis(100);
 

@@ -19,17 +19,17 @@ fn measure(nodes: usize) -> Measurements {
     let mut net = Net::new(7, ChordConfig::default());
     let position = net.random_position();
     net.start(position);
-    let pause = Duration::from_secs(60) / u32::try_from(nodes).expect("small");
+    let pause = Duration::from_mins(1) / u32::try_from(nodes).expect("small");
     for nth in 1..nodes {
         net.run(pause);
         let (position, host) = (net.random_position(), net.random(nth.min(3)));
         net.join(position, host);
     }
     let converged_after =
-        net.run_until_converged(Duration::from_secs(60)).expect("the ring converges within a minute");
-    net.run(Duration::from_secs(240));
+        net.run_until_converged(Duration::from_mins(1)).expect("the ring converges within a minute");
+    net.run(Duration::from_mins(4));
     let before: Vec<u64> = net.machines.iter().map(|m| m.sent).collect();
-    net.run(Duration::from_secs(60));
+    net.run(Duration::from_mins(1));
     let sent: Vec<u64> = net.machines.iter().zip(before).map(|(m, b)| m.sent - b).collect();
     let order = net.order();
     for _ in 0..3000 {

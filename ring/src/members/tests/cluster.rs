@@ -32,7 +32,7 @@ fn no_member_is_declared_dead_at_20_percent_loss() {
     for (n, seed) in [(3u64, 1), (5, 2), (8, 3), (40, 4)] {
         let mut net = Net::new(n, seed);
         net.loss_percent = 20;
-        net.run(Duration::from_secs(60));
+        net.run(Duration::from_mins(1));
         assert_eq!(net.count(is_death), 0, "{n} nodes");
         assert!(net.count(is_alarm) <= 2, "{n} nodes: {} suspicions", net.count(is_alarm));
     }
@@ -140,7 +140,7 @@ fn indirect_probes_mask_a_one_way_link_failure() {
     let mut net = Net::new(4, 3);
     net.run(Duration::from_secs(2));
     net.is_cut = Box::new(|_, a, b| a == NodeId(1) && b == NodeId(2));
-    net.run(Duration::from_secs(60));
+    net.run(Duration::from_mins(1));
     assert_eq!(net.count(is_alarm), 0);
     assert!(net.agree_on(&[1, 2, 3, 4]));
 }
@@ -150,7 +150,7 @@ fn a_one_way_cut_between_two_gives_one_death_each_and_no_flapping() {
     let mut net = Net::new(2, 3);
     net.run(Duration::from_secs(2));
     net.is_cut = Box::new(|_, a, b| a == NodeId(1) && b == NodeId(2));
-    net.run(Duration::from_secs(60));
+    net.run(Duration::from_mins(1));
     // Node 1 still receives the pings of node 2, but no answer to its own.
     for id in [1, 2] {
         assert_eq!(net.seen(MemberEvent::Dead(NodeId(id))).len(), 1);
@@ -168,9 +168,9 @@ fn a_node_that_reaches_only_one_peer_stops_flapping() {
     let mut net = Net::new(10, 3);
     net.run(Duration::from_secs(2));
     net.is_cut = Box::new(|_, a, b| (a.0 == 1 && b.0 != 2) || (b.0 == 1 && a.0 != 2));
-    net.run(Duration::from_secs(60));
+    net.run(Duration::from_mins(1));
     let early = net.events.len();
-    net.run(Duration::from_secs(120));
+    net.run(Duration::from_mins(2));
     let late = net.events.len() - early;
     assert!(late < 200, "{early} events in the first minute, {late} in the next two");
 }
@@ -248,7 +248,7 @@ fn expired_entries_do_not_reappear() {
     net.kill(2);
     net.run(Duration::from_secs(3590));
     assert_eq!(net.nodes[&NodeId(1)].iter().count(), 2);
-    net.run(Duration::from_secs(60));
+    net.run(Duration::from_mins(1));
     for i in [1, 3] {
         assert_eq!(net.nodes[&NodeId(i)].iter().count(), 1);
     }

@@ -236,8 +236,7 @@ fn a_leaving_node_announces_it_and_stops_probing() {
 
 #[test]
 fn only_ring_neighbours_are_monitored_in_a_large_ring() {
-    let config =
-        DetectorConfig { fanout: 0, digest_interval: Duration::from_secs(3600), ..Default::default() };
+    let config = DetectorConfig { fanout: 0, digest_interval: Duration::from_hours(1), ..Default::default() };
     let mut m = lone(config, 1, 2..100);
     let events = run_alone(&mut m, Time::from_millis(6000), |_, _| ());
     let dead: BTreeSet<u64> = events

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A write that takes this long is a finding.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// A loss stays a finding for this long.
-const LOSS_REPORTED_FOR: Duration = Duration::from_secs(3600);
+const LOSS_REPORTED_FOR: Duration = Duration::from_hours(1);
 /// The buffer's share of the memory limit, and its bounds. The writer has a second one.
 const MEMORY_DIVISOR: usize = 256;
 const BUFFER_BYTES_MIN: usize = 1 << 20;

@@ -40,7 +40,7 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(40);
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(20);
 const BYTES_PER_SECOND_MIN: u64 = 125_000;
 /// Completing an upload can take several minutes.
-const COMPLETION_TIMEOUT: Duration = Duration::from_secs(300);
+const COMPLETION_TIMEOUT: Duration = Duration::from_mins(5);
 /// A listing of 1000 of the longest keys fits.
 const DOCUMENT_BYTES_MAX: usize = 2 << 20;
 const SIGNATURE_VALID_S: u64 = 900;

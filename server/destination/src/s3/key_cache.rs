@@ -110,7 +110,7 @@ mod tests {
                 if self.is_down.get() {
                     return Err(io::Error::other("down").into());
                 }
-                Ok((Credentials::new(second.to_string(), "s"), Duration::from_secs(3600)))
+                Ok((Credentials::new(second.to_string(), "s"), Duration::from_hours(1)))
             };
             self.cache.key(self.start + Duration::from_secs(second), ask).ok()?.key().parse().ok()
         }

@@ -174,7 +174,7 @@ fn watch(budget: &Arc<Budget>, bytes: usize, pause: Duration) -> impl Future<Out
     let grant = account.force(Class::Responses, bytes);
     async move {
         let (_grant, began) = (grant, Instant::now());
-        while began.elapsed() < Duration::from_secs(60) {
+        while began.elapsed() < Duration::from_mins(1) {
             let mut stall = Stall::begin();
             if timeout(pause, poll_fn(|context| stall.poll_socket(&connection, context))).await.is_ok() {
                 return true;
@@ -203,7 +203,7 @@ async fn a_stream_is_not_stalled_while_its_connection_gets_no_turn() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_watch_ends_only_if_memory_is_scarce() {
-    let (budget, stalled, slow) = (budget_of(128 * MIB), Duration::from_secs(60), Duration::from_millis(500));
+    let (budget, stalled, slow) = (budget_of(128 * MIB), Duration::from_mins(1), Duration::from_millis(500));
     assert!(!watch(&budget, 30 * MIB, stalled).await);
     assert!(watch(&budget, 40 * MIB, stalled).await);
     assert!(!watch(&budget, 40 * MIB, slow).await);
@@ -215,7 +215,7 @@ async fn a_request_ends_stalled_watches_and_then_if_it_must_slow_ones() {
         let budget = budget_of(128 * MIB);
         let account = call(&budget, "jobs");
         let ended = tokio::join!(
-            watch(&budget, 20 * MIB, Duration::from_secs(60)),
+            watch(&budget, 20 * MIB, Duration::from_mins(1)),
             watch(&budget, 10 * MIB, Duration::from_millis(700)),
             async { account.with_room(|| account.reserve(Class::Requests, request_mib * MIB)).await.is_ok() },
         );

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// Problems remembered, one per address.
 const PROBLEMS_MAX: usize = 64;
 /// Minimum time between two warnings of one kind about one address.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Warnings tracked for rate limiting. Beyond this, the log may repeat itself.
 const WARNINGS_TRACKED_MAX: usize = 1024;
 

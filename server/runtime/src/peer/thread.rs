@@ -188,7 +188,7 @@ mod tests {
     async fn start(id: u64, on_input: PeerInputHandler) -> (PeerThread, JoinHandle<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let me = NodeRef { id: NodeId(id), addr: listener.local_addr().expect("an address") };
-        let patience = Duration::from_secs(60);
+        let patience = Duration::from_mins(1);
         let options = PeerOptions {
             unacknowledged_max: patience,
             operation_deadline: patience,

@@ -14,7 +14,7 @@ const BYTES_PER_SECOND: u64 = 2 << 20;
 /// The rate while an operator waits. It leaves half of a modest volume's throughput to the writer.
 const DEMANDED_BYTES_PER_SECOND: u64 = 64 << 20;
 /// The pause before each pass, which keeps a small log from being read all the time.
-const PAUSE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_mins(1);
 
 /// Why a wait has ended early.
 #[derive(Clone, Copy, Debug)]

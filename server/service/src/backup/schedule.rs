@@ -51,10 +51,10 @@ use worker::Worker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often each node checks that it can use the destination, and how often while it cannot.
-const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A continuous backup is behind if the writes of a longer time are not saved.
-const UNSAVED_MAX: Duration = Duration::from_secs(60);
+const UNSAVED_MAX: Duration = Duration::from_mins(1);
 
 /// Runs until the node stops. Without `--backup-to`, it only follows what the other nodes save.
 pub async fn run(api: Api) {

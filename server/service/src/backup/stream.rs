@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// Well below the message limit of gRPC clients, which is 4 MiB by default.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// A client that reads nothing for this long loses its backup, as it would in the core.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const STALL_MAX: Duration = Duration::from_mins(1);
 
 /// A chunk, the end of a complete file, or an error.
 type Item = Result<Option<BackupChunk>, ApiError>;

@@ -37,9 +37,9 @@ use tokio_util::sync::CancellationToken;
 /// The record that every change rewrites. It exists only while there are rules, and is in no backup.
 const GUARD_KEY: &[u8] = b"history";
 const PREFIX_BYTES_MAX: usize = 1 << 10;
-const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
+const RETENTION_DEFAULT: Duration = Duration::from_hours(1);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
-const RETENTION_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
+const RETENTION_MAX: Duration = Duration::from_hours(3650 * 24);
 const BYTES_DEFAULT: u64 = 256 << 20;
 const BYTES_MIN: u64 = 64 << 10;
 /// How often the core gets the rules again. It forgets them when its node starts over.

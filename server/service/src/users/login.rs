@@ -33,7 +33,7 @@ const FAILURE_COST: Duration = Duration::from_secs(1);
 const DEBT_MAX: Duration = Duration::from_secs(10);
 /// How many wrong passwords of a user are remembered, and for how long at least.
 const WRONG_PASSWORDS_MAX: usize = 32;
-const WRONG_PASSWORDS_TTL: Duration = Duration::from_secs(600);
+const WRONG_PASSWORDS_TTL: Duration = Duration::from_mins(10);
 
 /// Why a login by password failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

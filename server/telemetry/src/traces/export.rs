@@ -35,7 +35,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for connecting and for one export call, which over a distant link takes several round trips.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// Export failures are logged at most once in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// The W3C trace flag "sampled".
 const SAMPLED: u32 = 1;
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// The number of zones for which `{zone}` stands.
 const ZONES: usize = 3;
 /// Generous, because after a fault a node may have to copy much data on a loaded machine.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(2);
 
 type Adjust = dyn Fn(usize, &mut Settings) + Send + Sync;
 

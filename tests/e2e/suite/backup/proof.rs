@@ -47,7 +47,7 @@ async fn transfer(kv: &Client) -> Result<i64, client::Error> {
         tx.add_on_number(&format!("account/{}", n % ACCOUNTS), &Value::int(-3)).await?;
         tx.add_on_number(&format!("account/{}", (n + 7) % ACCOUNTS), &Value::int(3)).await?;
         tx.put("count", &value).await?;
-        tx.put_for("lasting", &value, Duration::from_secs(3600)).await?;
+        tx.put_for("lasting", &value, Duration::from_hours(1)).await?;
         tx.put_for(&format!("brief/{n}"), &value, Duration::from_secs(2)).await?;
         Ok(count)
     });

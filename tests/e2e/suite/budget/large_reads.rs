@@ -25,7 +25,7 @@ const DOCUMENT_BYTES: usize = 400_000;
 const ALL_BYTES: usize = DOCUMENTS * DOCUMENT_BYTES;
 /// Together they ask for four times the limit.
 const CLIENTS: usize = 32;
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 fn keys() -> impl Iterator<Item = String> {
     (0..DOCUMENTS).map(|number| format!("documents/{number:02}"))

@@ -111,7 +111,7 @@ impl State {
                     return Ok(BLOCKED.to_owned());
                 }
             }
-            ["locked", name] => locks.lock(name, Duration::from_secs(3600)).await?.unlock().await?,
+            ["locked", name] => locks.lock(name, Duration::from_hours(1)).await?.unlock().await?,
             ["lock", name, ttl] => self.lock = Some(locks.lock(name, Duration::from_secs(whole(ttl))).await?),
             ["held"] => {
                 let lost = self.lock.as_ref().expect("it has a lock").lost();

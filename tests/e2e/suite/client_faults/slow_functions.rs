@@ -11,7 +11,7 @@ use std::panic::resume_unwind;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-const FUNCTION_TIME: Duration = Duration::from_secs(180);
+const FUNCTION_TIME: Duration = Duration::from_mins(3);
 /// By then the slow calls have begun, and an id that is recorded then is forgotten before they end.
 const RECORD_AFTER: Duration = Duration::from_secs(20);
 

@@ -36,7 +36,7 @@ pub(super) struct Call {
 pub(super) fn send(address: &str, Call { method, path, body }: &Call) -> Res<Json> {
     let exchange = || {
         let (mut socket, mut response) = (TcpStream::connect(address)?, Vec::new());
-        socket.set_read_timeout(Some(Duration::from_secs(60)))?;
+        socket.set_read_timeout(Some(Duration::from_mins(1)))?;
         let head = format!(
             "{method} /v1/{path} HTTP/1.0\r\nHost: {address}\r\nX-Kvnode-Agent: agent\r\nContent-Length: {}\r\n\r\n",
             body.len()

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// A fault outlasts a session with the shortest TTL, so a holder that cannot renew it loses its lock.
 const FAULT_DURATION: Duration = Duration::from_secs(22);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);

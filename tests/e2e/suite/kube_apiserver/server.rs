@@ -11,8 +11,8 @@ use std::process::Command;
 use std::time::Duration;
 
 /// The limit of calls and waits that are expected to succeed. It allows for a loaded machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_mins(3);
 const PORT: u16 = 6443;
 pub(super) const USER: &str = "kube-apiserver";
 const SERVING_CERTIFICATE: &str = "serving";

@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 const DISK_SIZE: &str = "size=256m";
 /// Short enough that a ring of five replaces the sick node while it is observed.
 const REPLACE_AFTER: &str = "6s";
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(1);
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

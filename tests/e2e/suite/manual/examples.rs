@@ -32,7 +32,7 @@ const PRODUCTION: &str = "docs/guide/production.md";
 /// The page that needs MinIO.
 const STANDBY: &str = "docs/guide/standby.md";
 /// How long a command is repeated.
-const AGREES_WITHIN: Duration = Duration::from_secs(60);
+const AGREES_WITHIN: Duration = Duration::from_mins(1);
 /// The pause before a command is repeated.
 const PAUSE: Duration = Duration::from_millis(250);
 

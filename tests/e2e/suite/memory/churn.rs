@@ -23,7 +23,7 @@ const VISITING_NODES: usize = 2;
 const DOCUMENTS: usize = 60;
 const DOCUMENT_BYTES: usize = 500_000;
 const READERS: usize = 24;
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 /// Between two rounds, the test rests until the nodes have used only this fraction of a core on average.
 const CORE_DIVISOR: u32 = 3;
 /// The unit of a process's CPU times.

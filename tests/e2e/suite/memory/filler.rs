@@ -14,7 +14,7 @@ const BATCHES: usize = 16;
 /// The keys that [`Filler::verify`] reads.
 const SAMPLES: usize = 200;
 /// A ring that is neither full nor accepts an operation for this long has failed.
-const STALL_MAX: Duration = Duration::from_secs(60);
+const STALL_MAX: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A key's number, and the size of its value.

@@ -18,7 +18,7 @@ const PATRONI: Packages = Packages {
 };
 /// The shortest TTL of the leader lock that Patroni accepts.
 pub(crate) const TTL_SECONDS: u64 = 20;
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) fn missing() -> Option<String> {
     postgres::programs()

@@ -19,7 +19,7 @@ use errors::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 /// How often a chain gets a new base, or the base of an idle ring is read again, if nothing asks for that sooner.
-pub(super) const BASE_INTERVAL_MAX: Duration = Duration::from_secs(86_400);
+pub(super) const BASE_INTERVAL_MAX: Duration = Duration::from_hours(24);
 /// After this many failures in a row, the holder lets another node try, and `status` reports the error.
 pub(super) const FAILURES_PER_TURN: u32 = 3;
 /// How much later than expected a write of the record may arrive, before another node takes over.
@@ -228,7 +228,7 @@ mod tests {
 
     fn settings() -> BackupSettings {
         let location = Location::parse("s3://b/ring").unwrap();
-        BackupSettings { location, interval: Duration::from_secs(900), is_continuous: true }
+        BackupSettings { location, interval: Duration::from_mins(15), is_continuous: true }
     }
 
     /// The records of a ring whose chain has a base and some deltas.

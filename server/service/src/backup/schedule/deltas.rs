@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
 /// A holder whose requests hang must soon let another node try. A part of an upload takes 20 s on the slowest link.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+const STUCK_AFTER: Duration = Duration::from_mins(1);
 /// After so many intervals, the holder looks for missing links and for a copy of the ring, and reads its credentials again.
 const INTERVALS_PER_OPENING: u32 = 90;
 /// The same while the node's check of the destination fails. Deltas would go on into a directory that has lost its mount.

@@ -31,7 +31,7 @@ const PASSING: [&errors::Code; 5] = [
     errors::NODE_NOT_READY,
     errors::BACKUP_INTERRUPTED,
 ];
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+const STUCK_AFTER: Duration = Duration::from_mins(1);
 
 /// What a starting node knows about the backups in its destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

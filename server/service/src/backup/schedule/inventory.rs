@@ -25,7 +25,7 @@ const ROWS_MAX: usize = 200;
 /// A listing is reused for this long, and for this many times as long as it took.
 const FRESH_FOR_MIN: Duration = Duration::from_secs(10);
 const FRESH_FACTOR: u32 = 20;
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+const STUCK_AFTER: Duration = Duration::from_mins(1);
 
 /// The newest backups and chains in a destination, of any ring, with the newest first.
 #[derive(Debug)]

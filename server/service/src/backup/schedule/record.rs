@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// A claim that was not renewed for this long is taken over.
 const CLAIM_TTL: Duration = Duration::from_secs(15);
-pub(super) const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+pub(super) const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(5));
 pub(super) const SENTENCE_CHARS_MAX: usize = 2000;
 
 /// An error as the end of a finding.
@@ -242,7 +242,7 @@ mod tests {
     fn a_node_keeps_its_turn_until_it_fails_or_stops() {
         let settings = BackupSettings {
             location: Location::parse("s3://b/ring").unwrap(),
-            interval: Duration::from_secs(900),
+            interval: Duration::from_mins(15),
             is_continuous: false,
         };
         let nodes = [("10.2.1.3:14195", false), ("other", false), ("without access", true)];

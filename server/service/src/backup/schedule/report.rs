@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// A backup is overdue when it is late by a whole interval, and by at least this.
-const LATE_MIN: Duration = Duration::from_secs(60);
+const LATE_MIN: Duration = Duration::from_mins(1);
 
 /// The record, and when it changed.
 #[derive(Clone, Debug)]
@@ -309,7 +309,7 @@ mod tests {
             let record = ScheduleRecord::default().claimed("a".into(), 0);
             let at = Moment::now().before(minutes * 60_000);
             Observed { record, revision: 1, written_at: at, succeeded_at: at }
-                .findings(Duration::from_secs(900))
+                .findings(Duration::from_mins(15))
         };
         assert!(findings(29).is_empty());
         assert!(

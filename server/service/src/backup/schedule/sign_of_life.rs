@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 /// After this long, the destination is opened again, which reads its credentials again.
-const OPEN_TIME_MAX: Duration = Duration::from_secs(900);
+const OPEN_TIME_MAX: Duration = Duration::from_mins(15);
 
 /// A sign that is due.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// It is longer than any timeout of a request.
-const STUCK_AFTER: Duration = Duration::from_secs(360);
+const STUCK_AFTER: Duration = Duration::from_mins(6);
 
 /// Runs one piece of work at a time.
 #[derive(Debug)]

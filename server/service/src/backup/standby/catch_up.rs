@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The follower repeats a failed round several times in this period.
 const FAILING_MAX: Duration = Duration::from_secs(4);
 /// It covers the takeover of the turn, and a large delta. A full backup may take any time.
-const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+const STANDSTILL_MAX: Duration = Duration::from_mins(1);
 
 /// What the destination says about the point of a promotion.
 #[derive(Default)]

@@ -43,12 +43,12 @@ const URGENT_PAUSE: Duration = Duration::from_millis(500);
 /// A promotion that has not renewed its request for this long has ended.
 const WANTED_TTL: Duration = Duration::from_secs(10);
 /// While the sign of life shows nothing new, the destination is listed this rarely. A listing costs as much as a dozen reads.
-const LISTING_INTERVAL: Duration = Duration::from_secs(3600);
+const LISTING_INTERVAL: Duration = Duration::from_hours(1);
 /// How often an idle standby checks that no partition was lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// After so many failures in a row, another node tries.
 const FAILURES_PER_TURN: u32 = 3;
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(300);
+const FAILURE_PAUSE_MAX: Duration = Duration::from_mins(5);
 /// How many earlier points of a broken chain one round tries.
 const FALLBACKS_MAX: usize = 2;
 /// A block as it is stored, decompressed and decoded, and the links that are read ahead.

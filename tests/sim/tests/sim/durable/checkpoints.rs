@@ -14,7 +14,7 @@ fn restart_from_a_checkpoint_with_votes<M: Machine>(h: Hosts<M>) {
     let [a, b, c] = h.roles();
     let cut = h.isolate(a);
     // It would otherwise notice that it has no quorum, and resign.
-    h.cluster.jump_clock(h.at(a), Duration::from_secs(600), false).expect("the clock freezes");
+    h.cluster.jump_clock(h.at(a), Duration::from_mins(10), false).expect("the clock freezes");
     h.mute(&[b], &[c], "Prepare");
     h.write(c, "second leader");
     let promise = h.log(b).promised();

@@ -26,7 +26,7 @@ use store::key::RING_COLLECTION;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const OPEN_SNAPSHOT: Request = Request::ClientSnapshot(ClientSnapshotRequest::Open(ClientSnapshotTerms {
-    ttl: Duration::from_secs(60),
+    ttl: Duration::from_mins(1),
     user: None,
 }));
 

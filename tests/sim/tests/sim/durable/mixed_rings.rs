@@ -107,7 +107,7 @@ fn restarts_of_gateways_do_not_make_the_stored_state_grow() {
     h.advance_ms(5000);
     // The member table remembers them for an hour.
     for host in ALL {
-        h.cluster.jump_clock(h.at(host), Duration::from_secs(7200), true).expect("nothing is violated");
+        h.cluster.jump_clock(h.at(host), Duration::from_hours(2), true).expect("nothing is violated");
     }
     h.advance_ms(10_000);
     h.write(2, "key");

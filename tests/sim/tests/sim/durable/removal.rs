@@ -81,7 +81,7 @@ fn absent_and_removed_nodes_are_remembered_for_longer_than_gossip_is() {
     h.cut_power(2);
     h.advance_ms(2000);
     // Twice the time after which the member table forgets a node.
-    h.cluster.jump_clock(h.at(1), Duration::from_secs(7200), true).expect("nothing is violated");
+    h.cluster.jump_clock(h.at(1), Duration::from_hours(2), true).expect("nothing is violated");
     h.advance_ms(10_000);
     let Reply::Members(members) = h.call(1, Request::Members) else { panic!("there are no members") };
     assert!(members.iter().all(|m| m.info.node.id != removed), "the member table has forgotten it");

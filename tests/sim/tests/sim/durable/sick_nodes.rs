@@ -256,7 +256,7 @@ fn a_slow_leader_does_not_hand_over_to_nodes_that_keep_crashing() {
 #[ignore = "slow"]
 fn the_outdated_hints_of_a_node_without_files_lead_no_request_in_a_circle() {
     for seed in 1..=4 {
-        let config = Config { partitions: 64, replace_after: Duration::from_secs(600), ..durable_config() };
+        let config = Config { partitions: 64, replace_after: Duration::from_mins(10), ..durable_config() };
         let mut h = ring(Hosts::with(seed, config), 3);
         let keys = write_keys(&mut h, 2, "key", 200);
         h.cluster.lose_files(1);

@@ -172,7 +172,7 @@ fn a_key_expires_within_a_second_after_its_ttl() {
 /// The old leader's proposals lie beyond the end of the others' logs, and the next election recovers them.
 #[test]
 fn a_leader_that_was_cut_off_does_not_end_a_lease_that_was_renewed_elsewhere() {
-    let dead_after = Duration::from_secs(60);
+    let dead_after = Duration::from_mins(1);
     let mut h = Hosts::with(1, dht::Config { partitions: PARTITIONS, dead_after, ..dht::Config::default() })
         .formed(3);
     h.advance_ms(2000);

@@ -127,7 +127,7 @@ fn a_scan_reports_the_remaining_ttl_at_the_leader_and_the_full_ttl_elsewhere() {
     }
     held.sort_by_key(|k| k.ttl);
     let ttls: Vec<_> = held.iter().map(|k| k.ttl).collect();
-    let full = Some(Duration::from_secs(60));
+    let full = Some(Duration::from_mins(1));
     assert_eq!(ttls, [None, None, None, ttls[3], full, full]);
     assert!(ttls[3].is_some_and(|left| (38..=41).contains(&left.as_secs())), "{ttls:?}");
 }

@@ -26,7 +26,7 @@ type Entries = BTreeMap<Key, Value>;
 
 const fn open_as(user: Option<u64>) -> Request {
     Request::ClientSnapshot(ClientSnapshotRequest::Open(ClientSnapshotTerms {
-        ttl: Duration::from_secs(60),
+        ttl: Duration::from_mins(1),
         user,
     }))
 }

@@ -203,7 +203,7 @@ fn read_the_cut_of_a_deposed_leader<M: Machine>(hosts: Hosts<M>) -> Option<Value
     h.cluster.pause(h.at(leader));
     h.hold(&ALL, &[leader], |_| true);
     assert!(is_committed(&h.call(other, write(&["k"], NEW))));
-    let terms = ClientSnapshotTerms { ttl: Duration::from_secs(60), user: None };
+    let terms = ClientSnapshotTerms { ttl: Duration::from_mins(1), user: None };
     let opening = h.submit(leader, Request::ClientSnapshot(ClientSnapshotRequest::Open(terms)));
     h.cluster.resume(h.at(leader)).expect("no invariant is violated");
     h.advance_ms(100);

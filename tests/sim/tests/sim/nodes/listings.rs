@@ -243,7 +243,7 @@ fn a_reader_waits_for_a_transaction_that_has_checked_its_ranges_also_in_its_deci
 }
 
 fn read_snapshot<M: Machine>(h: &mut Hosts<M>) -> Seen {
-    let terms = ClientSnapshotTerms { ttl: Duration::from_secs(60), user: None };
+    let terms = ClientSnapshotTerms { ttl: Duration::from_mins(1), user: None };
     let reply = h.call(2, Request::ClientSnapshot(ClientSnapshotRequest::Open(terms)));
     let Reply::ClientSnapshot(ClientSnapshotReply::Opened(id)) = reply else { panic!("{reply:?}") };
     let scan = Scan { at: At::Snapshot(id), ..Lister::scan_of(KeyRange::all(), 100) };

@@ -186,7 +186,7 @@ fn serve_crowd(clients: u16, think_ticks: u32) -> (Vec<u16>, u32, u32) {
     }
     let (began, mut served, mut returns, mut conflicts) = (h.cluster.now(), Vec::new(), 0, 0);
     while !crowd.is_empty() {
-        assert!(h.cluster.now().since(began) < Duration::from_secs(120), "only {served:?} were served");
+        assert!(h.cluster.now().since(began) < Duration::from_mins(2), "only {served:?} were served");
         h.advance_ms(10);
         for (client, state) in core::mem::take(&mut crowd) {
             let host = client % 3 + 1;

@@ -152,7 +152,7 @@ fn measure(nodes: u16) -> Measurements {
     while !h.is_fully_replicated(usize::from(nodes)) {
         h.advance_ms(500);
         assert!(
-            h.cluster.now().since(joined_at) < Duration::from_secs(60),
+            h.cluster.now().since(joined_at) < Duration::from_mins(1),
             "{:?}",
             h.cluster.replication_health(&BTreeSet::new())
         );
