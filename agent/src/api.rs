@@ -35,12 +35,14 @@ use tokio::time::timeout;
 
 /// A node accepts no larger head.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Further connections wait. A node allows 4096 requests on the agent's one connection, and health checks need some.
+/// Further connections wait. A node allows 4096 requests on the agent's one connection, and health checks
+/// need some.
 const CONNECTIONS_MAX: usize = 4000;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long a caller may take to send a body, or leave a response unread.
 const TRANSFER_TIMEOUT: Duration = Duration::from_mins(1);
-/// The headers that describe the caller's connection, or that would change how the node or the client treat the agent's.
+/// The headers that describe the caller's connection, or that would change how the node or the client treat
+/// the agent's.
 const DROPPED_HEADERS: [&str; 11] = [
     "connection",
     "content-length",
@@ -165,7 +167,8 @@ impl Api {
     }
 }
 
-/// A body that is too large is read to its end, because many clients look at no response before they have sent all.
+/// A body that is too large is read to its end, because many clients look at no response before they have
+/// sent all.
 async fn read_body(mut body: Incoming, account: &Account) -> Result<Bytes, Diagnostic> {
     let bytes_max = account.budget().limits().message_bytes_max;
     let (mut bytes, mut grant) = (Vec::new(), account.grant(Class::Requests));

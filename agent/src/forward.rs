@@ -22,7 +22,8 @@ use tokio::time::{Instant, sleep};
 /// The errors after which another node may do better. With each, nothing was applied.
 const NODE_ERRORS: [&Code; 4] =
     [errors::NO_QUORUM, errors::TOO_STALE, errors::NODE_NOT_READY, errors::NODE_STOPPED];
-/// How long a node that is no longer the choice may take to answer a write. One that is cut off refuses it after 5 s.
+/// How long a node that is no longer the choice may take to answer a write. One that is cut off refuses it
+/// after 5 s.
 const WRITE_GRACE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The `wait` of a blocking query that names none.
@@ -174,7 +175,8 @@ fn is_node_error(response: &Response<Bytes>) -> bool {
     response.status().is_server_error() && code().is_some_and(|code| NODE_ERRORS.contains(&code))
 }
 
-/// `None` if it is no blocking query. A `wait` that has passed or cannot be read becomes the shortest one, because 0 means the default.
+/// `None` if it is no blocking query. A `wait` that has passed or cannot be read becomes the shortest one,
+/// because 0 means the default.
 fn with_rest_of_wait(uri: &Uri, waited: Duration) -> Option<Uri> {
     let (waits, others): (Vec<_>, Vec<_>) =
         uri.query()?.split('&').partition(|pair| pair.starts_with("wait="));

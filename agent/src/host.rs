@@ -102,7 +102,8 @@ pub struct Host {
     pub(crate) presence: Mutex<Presence>,
     /// Notified under that lock, when a heartbeat has ended.
     pub(crate) has_reported: Notify,
-    /// Callers' changes of the host hold it for reading, so that none outlives the host or overlaps a write-back.
+    /// Callers' changes of the host hold it for reading, so that none outlives the host or overlaps a
+    /// write-back.
     pub(crate) has_left: RwLock<bool>,
     is_in_service: watch::Sender<Option<bool>>,
     pub(crate) own: Client,
@@ -180,7 +181,8 @@ impl Host {
         }
     }
 
-    /// Whether the host's containers should be registered. It is `None` until a heartbeat has succeeded or failed.
+    /// Whether the host's containers should be registered. It is `None` until a heartbeat has succeeded or
+    /// failed.
     pub fn is_in_service(&self) -> watch::Receiver<Option<bool>> {
         self.is_in_service.subscribe()
     }
@@ -213,7 +215,8 @@ impl Host {
         })
     }
 
-    /// Waits for a new heartbeat, which records that the checks registered so far are local. Only this process can prove that.
+    /// Waits for a new heartbeat, which records that the checks registered so far are local. Only this
+    /// process can prove that.
     pub(crate) async fn confirm_checks(&self) {
         let reported = async {
             let presence = self.presence.lock().await;
@@ -277,7 +280,8 @@ impl Host {
         registrations
     }
 
-    /// After a change of the registrations, runs their checks, counts their memory and has the pending ones written.
+    /// After a change of the registrations, runs their checks, counts their memory and has the pending ones
+    /// written.
     pub(crate) fn follow_registrations(&self, registrations: &Registrations) {
         let mut checks = registrations.checks_to_run(self.contact() == Contact::Outage);
         self.scripts.judge(&mut checks);

@@ -70,7 +70,8 @@ impl<'a> HostCall<'a> {
         self.host.permissions.caller(&self.authorization).await
     }
 
-    /// Forwards the request, unless the ring `is_behind` the agent, fails, or has not answered when `patience` ends.
+    /// Forwards the request, unless the ring `is_behind` the agent, fails, or has not answered when
+    /// `patience` ends.
     async fn choose(&self, is_behind: bool, patience: impl Future<Output = ()>) -> Responder {
         let is_known = || self.host.permissions.get(&self.authorization).is_some();
         if (is_behind || self.host.contact() == Contact::Outage)

@@ -45,7 +45,8 @@ const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(3);
 const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 impl Host {
-    /// Keeps the host and its registrations in the ring, until this is dropped. [`Ports::serve`] must run too.
+    /// Keeps the host and its registrations in the ring, until this is dropped. [`Ports::serve`] must run
+    /// too.
     pub async fn run(&self, address: IpAddr, meta: BTreeMap<String, String>) -> ! {
         tokio::select! {
             never = heartbeats::run(self, address, meta) => never,

@@ -23,7 +23,8 @@ impl PrivateFile {
         PrivateFile { path, log, is_failing: AtomicBool::new(false) }
     }
 
-    /// `None` if it is missing or unusable. An unusable file gets another name, so that it is not overwritten.
+    /// `None` if it is missing or unusable. An unusable file gets another name, so that it is not
+    /// overwritten.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Option<T> {
         if !self.path.is_file() {
             return None;

@@ -12,11 +12,13 @@ use ring::RingId;
 use ring::backoff::Backoff;
 use tokio::time::sleep;
 
-/// The successive rounds in which only other rings must answer. During a single round, the network may have returned.
+/// The successive rounds in which only other rings must answer. During a single round, the network may have
+/// returned.
 const ROUNDS_MIN: u32 = 2;
 /// The same if there are several other rings. They get time to merge while they are empty.
 const ROUNDS_MIN_IF_SPLIT: u32 = 15;
-/// The pause between two readings of the members doubles up to this. A ring that has just been set up still grows.
+/// The pause between two readings of the members doubles up to this. A ring that has just been set up still
+/// grows.
 const MEMBERS_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) async fn follow_successors(host: &Host) -> ! {

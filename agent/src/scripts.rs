@@ -34,7 +34,8 @@ struct State {
 }
 
 impl Scripts {
-    /// Allows script checks, and keeps their commands in a file. Only a path that cannot be a file is an error.
+    /// Allows script checks, and keeps their commands in a file. Only a path that cannot be a file is an
+    /// error.
     pub fn open(path: PathBuf, log: Logger) -> Result<Scripts, Diagnostic> {
         if !path.with_file_name(".").is_dir() || path.exists() && !path.is_file() {
             return Err(Diagnostic::new(

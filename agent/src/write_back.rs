@@ -14,7 +14,8 @@ use http::StatusCode;
 use runtime::budget::Account;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pause before a request is repeated that the ring has refused. Its user may be restored later, or memory may be freed.
+/// The pause before a request is repeated that the ring has refused. Its user may be restored later, or
+/// memory may be freed.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(6);
 
 pub(crate) async fn run(host: &Host) -> ! {

@@ -1,4 +1,5 @@
-//! The cost of writes and reads on three nodes, without sockets: gateway, leader, log, store and message codec.
+//! The cost of writes and reads on three nodes, without sockets: gateway, leader, log, store and message
+//! codec.
 
 use benches::{key, value};
 use bytes::BytesMut;

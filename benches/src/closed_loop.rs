@@ -1,4 +1,5 @@
-//! The workloads of the benchmarks: a fixed number of clients, each with one call in flight, for a given time.
+//! The workloads of the benchmarks: a fixed number of clients, each with one call in flight, for a given
+//! time.
 
 use crate::echo::wire::EchoMessage;
 use crate::echo::wire::echo_client::EchoClient;

@@ -1,4 +1,5 @@
-//! Counts of instructions and allocations: how they are read from callgrind's profiles, and compared with a baseline.
+//! Counts of instructions and allocations: how they are read from callgrind's profiles, and compared with a
+//! baseline.
 
 use harness::Res;
 

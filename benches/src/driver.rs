@@ -1,4 +1,5 @@
-//! The programs in `benches/drivers`, which call the clients of other languages. Each answers a line of input with one of output.
+//! The programs in `benches/drivers`, which call the clients of other languages. Each answers a line of input
+//! with one of output.
 
 use harness::Res;
 use harness::binary::{scratch, workspace};

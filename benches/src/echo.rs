@@ -1,4 +1,5 @@
-//! The baseline: a unary gRPC echo server on tonic with its defaults. It has one service, so it needs no router.
+//! The baseline: a unary gRPC echo server on tonic with its defaults. It has one service, so it needs no
+//! router.
 
 use crate::secure::Accepted;
 use std::error::Error;

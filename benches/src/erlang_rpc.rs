@@ -1,4 +1,5 @@
-//! Writes over Erlang's distribution protocol as Scalaris' Java client sends them: one connection, one call at a time.
+//! Writes over Erlang's distribution protocol as Scalaris' Java client sends them: one connection, one call
+//! at a time.
 
 use crate::VALUE_BYTES;
 use harness::erlang::{ERLANG_PORT, connect, request, result};

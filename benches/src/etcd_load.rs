@@ -147,8 +147,9 @@ fn update_object(key: String) -> TxnRequest {
     TxnRequest { success, failure, ..swap(key) }
 }
 
-/// Watches the hundred keys around each of `keys` with their previous values, as kube-apiserver watches a resource. Each watch has a stream,
-/// and reads its events until the set is dropped. A task ends only with an error.
+/// Watches the hundred keys around each of `keys` with their previous values, as kube-apiserver watches a
+/// resource. Each watch has a stream, and reads its events until the set is dropped. A task ends only with an
+/// error.
 pub async fn watch_resources(servers: &Servers, keys: impl Iterator<Item = String>) -> Res<JoinSet<String>> {
     let mut watching = JoinSet::new();
     for (key, channel) in keys.zip(servers.channels().iter().cycle()) {

@@ -34,7 +34,8 @@ impl Connection {
         Ok(Connection { socket, answer: Vec::new() })
     }
 
-    /// Sends a request such as `GET /path`, with further header lines. Returns the whole response, which must have the status 200.
+    /// Sends a request such as `GET /path`, with further header lines. Returns the whole response, which must
+    /// have the status 200.
     pub async fn request(&mut self, target: &str, headers: &str, body: &str) -> Result<&str, String> {
         let size = body.len();
         let request =

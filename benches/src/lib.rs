@@ -1,4 +1,5 @@
-//! Shared benchmark code: keys and records, the gRPC echo server, load generators, CPU time accounting and reports.
+//! Shared benchmark code: keys and records, the gRPC echo server, load generators, CPU time accounting and
+//! reports.
 //!
 //! Keys have 16 bytes and values 128, as in the benchmarks of other systems that kvnode is compared with.
 
@@ -44,12 +45,14 @@ pub fn runtime() -> Res<tokio::runtime::Runtime> {
     tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))
 }
 
-/// Three settled nodes with these variables and their data below `parent`. Their addresses leave room for a memory-only ring.
+/// Three settled nodes with these variables and their data below `parent`. Their addresses leave room for a
+/// memory-only ring.
 pub fn durable_ring(parent: &Path, env: &[(&str, &str)]) -> Res<Ring> {
     Ring::processes_from(12, 3).env(env).start_durable(parent).and_then(metrics::settled)
 }
 
-/// Three members of the [installed etcd](installed_etcd) with their data below `parent`. It does not wait for them.
+/// Three members of the [installed etcd](installed_etcd) with their data below `parent`. It does not wait for
+/// them.
 pub fn etcd_cluster(parent: &Path) -> Res<Etcd> {
     etcd_cluster_with(parent, &[])
 }

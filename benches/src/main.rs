@@ -1,4 +1,5 @@
-//! Load tests of real processes, compared with a plain gRPC server and etcd. `docs/performance.md` has their results.
+//! Load tests of real processes, compared with a plain gRPC server and etcd. `docs/performance.md` has their
+//! results.
 //!
 //!     cargo run --release -p kvnode-benches -- --help
 
@@ -40,22 +41,29 @@ use commands::{
 };
 use std::process::ExitCode;
 
-/// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary, and PATH the etcd
+/// Load tests of kvnode. Each starts its servers on this machine; WIRE_TEST_BINARY selects the kvnode binary,
+/// and PATH the etcd
 #[derive(Debug, Parser)]
 enum Command {
     /// Writes and reads with combined calls, with single calls and on etcd, and the latency of a lone call
     Calls(calls::Settings),
-    /// The Go client beside etcd, ZooKeeper and PostgreSQL: calls, transfers and watchers; needs Go, Java and those servers
+    /// The Go client beside etcd, ZooKeeper and PostgreSQL: calls, transfers and watchers; needs Go, Java and
+    /// those servers
     Peers(peers::Settings),
-    /// CPU time of each kind of operation through each interface, compared with etcd and Consul; needs Python, Go and etcdctl
+    /// CPU time of each kind of operation through each interface, compared with etcd and Consul; needs
+    /// Python, Go and etcdctl
     Width(width::Settings),
-    /// Writes and transfers of 3, 6 and 12 containers with a small share of a core each, compared with etcd; needs Docker
+    /// Writes and transfers of 3, 6 and 12 containers with a small share of a core each, compared with etcd;
+    /// needs Docker
     Scale(scale::Settings),
-    /// Throughput, latency and CPU time of single calls in each workload, compared with etcd and a plain gRPC server
+    /// Throughput, latency and CPU time of single calls in each workload, compared with etcd and a plain gRPC
+    /// server
     Compare(compare::Settings),
-    /// Instructions and allocations of common operations; fails at 5 % more than benches/costs.csv has; needs valgrind and strace
+    /// Instructions and allocations of common operations; fails at 5 % more than benches/costs.csv has; needs
+    /// valgrind and strace
     Costs(costs::Settings),
-    /// CPU time of a durable ring and of its busiest thread, with and without IO threads; needs `ulimit -n 20000`
+    /// CPU time of a durable ring and of its busiest thread, with and without IO threads; needs
+    /// `ulimit -n 20000`
     Threads(threads::Settings),
     /// Resident memory for each key, also after overwrites and deletes, compared with etcd and Redis
     Memory(memory::Settings),
@@ -67,33 +75,42 @@ enum Command {
     ContinuousBackup(continuous_backup::Settings),
     /// A standby's lag, its memory while it moves on to a new base, and the time of its promotion
     Standby(standby::Settings),
-    /// Idle CPU time with a thousand agents, the time from a failure to DNS, and an agent's memory compared with Consul's; needs `ulimit -n 20000`
+    /// Idle CPU time with a thousand agents, the time from a failure to DNS, and an agent's memory compared
+    /// with Consul's; needs `ulimit -n 20000`
     Agents(agents::Settings),
-    /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
+    /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other
+    /// clients
     Documents(documents::Settings),
-    /// The CPU time of a find in the order of a field, and of the usage of folders with few keys and with many
+    /// The CPU time of a find in the order of a field, and of the usage of folders with few keys and with
+    /// many
     OrderAndUsage(order_and_usage::Settings),
     /// The CPU time of a write with a history and a consumer, and of one without a history
     HistoryWrites(history_writes::Settings),
-    /// The delay of a watch of every change compared with etcd's, its catching up, and the cost of idle watchers and collections
+    /// The delay of a watch of every change compared with etcd's, its catching up, and the cost of idle
+    /// watchers and collections
     Watches(watches::Settings),
-    /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
+    /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the
+    /// same disk
     Transactions(transactions::Settings),
     /// What it costs to count plain keys in a transaction, and to watch whole transactions
     PlainKeys(plain_keys::Settings),
-    /// The busiest thread, larger rings, large writes, memory and the loss of a node, compared with another build
+    /// The busiest thread, larger rings, large writes, memory and the loss of a node, compared with another
+    /// build
     Regressions(regressions::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
     Contention(contention::Settings),
     /// The mixed load on which `cargo xtask dist` trains the optimiser; it measures nothing
     Train,
-    /// The placement, a node's traffic and the cost of a listing and a put in rings of several sizes; nothing else may use loopback
+    /// The placement, a node's traffic and the cost of a listing and a put in rings of several sizes; nothing
+    /// else may use loopback
     RingSizes(ring_sizes::Settings),
     /// Ten million keys and ten thousand watchers, and their effect on another client
     Extremes(extremes::Settings),
-    /// Memory, disk, stalls, catching up, restart, backup and restore with 100 MB and 1 GB, compared with etcd
+    /// Memory, disk, stalls, catching up, restart, backup and restore with 100 MB and 1 GB, compared with
+    /// etcd
     Size(size::Settings),
-    /// Churn through all protocols, with restarts; fails if memory, disk, open files or CPU time per call keep growing
+    /// Churn through all protocols, with restarts; fails if memory, disk, open files or CPU time per call
+    /// keep growing
     Churn(churn::Settings),
     /// The echo server that `compare` starts
     #[command(hide = true)]

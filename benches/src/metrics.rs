@@ -11,7 +11,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub const QUIET: Duration = Duration::from_secs(2);
 /// How long a new ring may take to settle.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(2);
-/// Partitions that have not joined a shared log after this much quiet keep their own, as with `--shared-logs=false`.
+/// Partitions that have not joined a shared log after this much quiet keep their own, as with
+/// `--shared-logs=false`.
 const JOINS_WITHIN: Duration = Duration::from_secs(10);
 const JOINED: &str = "kvnode_partitions_joined";
 
@@ -43,8 +44,8 @@ pub fn sums<const N: usize>(addrs: &[SocketAddr], names: [&str; N]) -> Res<[f64;
     Ok(names.map(|name| all.iter().filter_map(|metrics| metrics.sum(name).ok()).sum()))
 }
 
-/// Waits until no replica or leader moves among these nodes of a healthy ring, and its partitions have joined their
-/// shared logs. It says so if some keep their own. It blocks, also inside a runtime.
+/// Waits until no replica or leader moves among these nodes of a healthy ring, and its partitions have joined
+/// their shared logs. It says so if some keep their own. It blocks, also inside a runtime.
 pub fn wait_settled(addrs: &[SocketAddr], timeout: Duration) -> Res<()> {
     let names = [
         "kvnode_partitions_misplaced",

@@ -20,7 +20,8 @@ pub struct Figures {
     pub busiest_thread_us: f64,
 }
 
-/// Runs `load` for a quarter of `time` to warm up, and then measures it. Each call has `operations` operations.
+/// Runs `load` for a quarter of `time` to warm up, and then measures it. Each call has `operations`
+/// operations.
 pub async fn measure(
     pids: &[u32],
     operations: u32,
@@ -82,7 +83,8 @@ impl Report {
         self.rounds.iter().filter(|r| (r.0, r.1) == (workload, system)).map(|r| r.2).collect()
     }
 
-    /// The median of the rounds' ratios of a figure. Unlike a ratio of medians, it does not depend on the machine's changing speed.
+    /// The median of the rounds' ratios of a figure. Unlike a ratio of medians, it does not depend on the
+    /// machine's changing speed.
     pub fn ratio(
         &self,
         workload: &str,

@@ -34,7 +34,8 @@ pub fn make(folder: &Path, names: &[String]) -> Res<Files> {
     Ok(files(folder))
 }
 
-/// The variables that make a node use these files. It also accepts plaintext, because the readiness checks connect without TLS.
+/// The variables that make a node use these files. It also accepts plaintext, because the readiness checks
+/// connect without TLS.
 pub fn environment(files: &Files) -> Vec<(&'static str, String)> {
     let named = [
         ("KVNODE_CA_FILE", &files.ca),

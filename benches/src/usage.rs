@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The fields of `stat` with the user time of a process and of its ended children. The system time follows each.
+/// The fields of `stat` with the user time of a process and of its ended children. The system time follows
+/// each.
 const OWN_TIME_FIELD: usize = 14;
 const CHILDREN_TIME_FIELD: usize = 16;
 

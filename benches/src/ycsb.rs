@@ -1,4 +1,5 @@
-//! The core workloads of Cooper et al. 2010, *Benchmarking cloud serving systems with YCSB*, on this crate's records.
+//! The core workloads of Cooper et al. 2010, *Benchmarking cloud serving systems with YCSB*, on this crate's
+//! records.
 
 use crate::keys::{Keys, Zipfian};
 use harness::Res;

@@ -44,7 +44,8 @@ use tree::Tree;
 /// The exit code of a command that was ended by SIGKILL.
 const KILLED: u8 = 128 + 9;
 
-/// The variables that hold a node's secrets, or those of flags. Those that only name a file are passed on, because the file's mode protects it.
+/// The variables that hold a node's secrets, or those of flags. Those that only name a file are passed on,
+/// because the file's mode protects it.
 const NODE_SECRETS: [&str; 4] =
     ["KVNODE_SECRET", "KVNODE_ROOT_TOKEN", "KVNODE_ERLANG_COOKIE", crate::secret_arguments::VARIABLE];
 
@@ -79,7 +80,8 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Starts a command with `variables` added to its environment, and with the variables `withheld` removed from it.
+    /// Starts a command with `variables` added to its environment, and with the variables `withheld` removed
+    /// from it.
     pub(super) fn start(
         command: &[OsString],
         variables: &[(&str, String)],
@@ -144,7 +146,8 @@ impl Running {
                         return Progress::Stopping;
                     }
                 }
-                // As PID 1 this process also inherits orphans from outside the tree, such as those of `docker exec`.
+                // As PID 1 this process also inherits orphans from outside the tree, such as those of
+                // `docker exec`.
                 _ = self.child_exits.recv() => drop(tree::reap(|_, _| ())),
             }
         }

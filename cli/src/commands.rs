@@ -58,7 +58,8 @@ use errors::{Diagnostic, Exit};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-// A doc comment on a variant would discard the long description of its arguments' type, so those variants set `about`.
+// A doc comment on a variant would discard the long description of its arguments' type, so those variants set
+// `about`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Read a key
@@ -212,7 +213,8 @@ impl Command {
         ) || matches!(self, Command::User(user) if user.edits_file(env))
     }
 
-    /// Whether it fails if the secret file cannot be read. A health check must not, or an orchestrator would stop every node.
+    /// Whether it fails if the secret file cannot be read. A health check must not, or an orchestrator would
+    /// stop every node.
     pub(super) fn needs_secret(&self) -> bool {
         !matches!(
             self,

@@ -22,7 +22,8 @@ pub(super) fn confirm(warning: &str) -> Result<(), Diagnostic> {
     if answer.trim().eq_ignore_ascii_case("yes") { Ok(()) } else { Err(refused("the answer was not 'yes'")) }
 }
 
-/// Whether someone can see and answer a question. Commands that scripts have always run without `--yes` ask only then.
+/// Whether someone can see and answer a question. Commands that scripts have always run without `--yes` ask
+/// only then.
 pub(super) fn has_terminal() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }

@@ -18,7 +18,8 @@ pub(crate) fn report(output: &mut Output, notes: impl IntoIterator<Item = String
     output.notes.extend(notes);
 }
 
-/// A backup's indexes of the collection `source`, as indexes of `destination`. The empty name stands for the plain keys.
+/// A backup's indexes of the collection `source`, as indexes of `destination`. The empty name stands for the
+/// plain keys.
 pub(crate) fn saved_indexes(header: Option<&Header>, source: &str, destination: &str) -> Vec<v1::Index> {
     let records = header.into_iter().flat_map(|header| ring_records::decode(header.ring_records.clone()));
     let all = records.flatten().filter_map(|record| ring_records::index_parts(&record.key));
@@ -27,7 +28,8 @@ pub(crate) fn saved_indexes(header: Option<&Header>, source: &str, destination: 
         .collect()
 }
 
-/// Whether a ring stores users or roles. A ring that refuses to list them requires a login, and so counts as having some.
+/// Whether a ring stores users or roles. A ring that refuses to list them requires a login, and so counts as
+/// having some.
 pub(crate) async fn has_users(client: &Client) -> bool {
     match client.list_users(v1::ListUsersRequest::default()).await.map_err(diagnose) {
         Ok(page) if page.users.is_empty() => {

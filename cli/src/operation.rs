@@ -270,7 +270,8 @@ pub fn parse_lines(text: &str, is_json: bool) -> Result<Vec<ParsedOperation>, Di
     operation_lines(text).map(one).collect()
 }
 
-/// Warnings about a file of plain values that its author may have meant differently. Scripts may rely on such values, so they are not refused.
+/// Warnings about a file of plain values that its author may have meant differently. Scripts may rely on such
+/// values, so they are not refused.
 pub(super) fn warnings(text: &str) -> Vec<String> {
     let first = |is_doubtful: fn(&str) -> bool, what: &str| {
         let has_value = |line: &str| {

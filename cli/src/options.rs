@@ -219,8 +219,8 @@ impl ClientOptions {
         Ok(())
     }
 
-    /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only just been switched to
-    /// TLS speaks plain text until it is restarted.
+    /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only
+    /// just been switched to TLS speaks plain text until it is restarted.
     fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {
         let is_local = self.local.is_some();
         builder.danger_skip_host_verification(is_local).falls_back_to_plain(is_local)

@@ -60,7 +60,8 @@ pub(super) fn print_stderr(line: impl fmt::Display) {
     let _ = writeln!(io::stderr().lock(), "{}", escape_for_terminal(line.as_bytes()));
 }
 
-/// Messages repeat their arguments, and a secret or a credential may have been passed in place of another one.
+/// Messages repeat their arguments, and a secret or a credential may have been passed in place of another
+/// one.
 fn without_secrets(text: &str) -> String {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c);
     let mut shown = String::with_capacity(text.len());
@@ -133,7 +134,8 @@ impl Output {
     }
 }
 
-/// If stdout is a regular file, takes all permissions from its group and from other users. A shell creates it readable by all.
+/// If stdout is a regular file, takes all permissions from its group and from other users. A shell creates it
+/// readable by all.
 pub(super) fn make_stdout_private() -> Result<(), Diagnostic> {
     let restrict = || -> io::Result<()> {
         let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);

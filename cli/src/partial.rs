@@ -21,7 +21,8 @@ const NAMED_MAX: usize = 32;
 pub(crate) struct Missing {
     partitions: Vec<u32>,
     pub(crate) collections: Vec<String>,
-    /// Whether the list of collections was incomplete, although all partitions have answered for the plain keys.
+    /// Whether the list of collections was incomplete, although all partitions have answered for the plain
+    /// keys.
     pub(crate) has_unlisted_collections: bool,
     undecided_keys: Vec<String>,
     undecided_transactions: u64,
@@ -139,7 +140,8 @@ pub(crate) fn suggest(report: Diagnostic) -> Diagnostic {
     }
 }
 
-/// Fails if a partial result would replace a file, or would be among the whole backups of a directory or a bucket.
+/// Fails if a partial result would replace a file, or would be among the whole backups of a directory or a
+/// bucket.
 pub(crate) fn check_new_file(path: &Path) -> Result<(), Diagnostic> {
     let is_taken = !["-", "/dev/stdout"].map(Path::new).contains(&path)
         && path.metadata().is_ok_and(|found| found.is_file() || found.is_dir());

@@ -17,7 +17,8 @@ pub(crate) enum PatchFormat {
     Json,
 }
 
-/// An operation of a JSON Patch. The RFC forbids duplicate members, of which a JSON parser would silently keep the last.
+/// An operation of a JSON Patch. The RFC forbids duplicate members, of which a JSON parser would silently
+/// keep the last.
 struct UniqueMembers;
 
 impl<'de> Deserialize<'de> for UniqueMembers {

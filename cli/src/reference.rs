@@ -63,7 +63,8 @@ fn link(command: &str) -> String {
 struct Explained(BTreeMap<String, String>);
 
 impl Explained {
-    /// The table of a command's arguments. For a flag that an earlier command has explained, it refers to that one.
+    /// The table of a command's arguments. For a flag that an earlier command has explained, it refers to
+    /// that one.
     fn table<'a>(&mut self, command: &str, args: impl Iterator<Item = &'a Arg>) -> String {
         let (mut rows, mut repeated) = (String::new(), BTreeMap::<String, Vec<String>>::new());
         for arg in args.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help") {

@@ -12,7 +12,8 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// The variable with the values, as a JSON array. The agent's script checks inherit no variable with this prefix.
+/// The variable with the values, as a JSON array. The agent's script checks inherit no variable with this
+/// prefix.
 pub(super) const VARIABLE: &str = "KVNODE_HIDDEN_ARGS";
 const SECRET_FLAGS: [&str; 5] = ["--secret", "--root-token", "--erlang-cookie", "--token", "--from-token"];
 const PLACEHOLDER: &str = "(hidden)";

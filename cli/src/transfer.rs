@@ -35,7 +35,8 @@ enum Parser {
 }
 
 impl<R: Read> RecordReader<R> {
-    /// Without a format, input that starts like JSON is JSON Lines or Consul's export, and anything else is CSV.
+    /// Without a format, input that starts like JSON is JSON Lines or Consul's export, and anything else is
+    /// CSV.
     pub(crate) fn new(input: R, format: Option<FileFormat>) -> Result<RecordReader<R>, ReadError> {
         let mut text = Text::new(input)?;
         let is_json = match format {
@@ -111,7 +112,8 @@ pub fn fuzz(bytes: &[u8]) {
     round_trip(bytes, &mut |_, _| ());
 }
 
-/// Reads a file, preceded by a byte that selects its format, and visits each key and value up to the first error.
+/// Reads a file, preceded by a byte that selects its format, and visits each key and value up to the first
+/// error.
 ///
 /// # Panics
 ///

@@ -27,7 +27,8 @@ pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit 
     let mut lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
     let message = lines.next().unwrap_or("invalid usage").trim_start_matches("error: ").to_owned();
     let rest: Vec<&str> = lines.collect();
-    // Clap's advice on `--` is wrong for the value of a flag and for a mistaken flag. `separator_hint` replaces it.
+    // Clap's advice on `--` is wrong for the value of a flag and for a mistaken flag. `separator_hint`
+    // replaces it.
     let tip = rest.iter().filter_map(|l| l.strip_prefix("tip: ")).find(|tip| !tip.starts_with("to pass"));
     let tip = similar_commands(e).or(tip.map(str::to_owned));
     let usage = rest.iter().find_map(|l| l.strip_prefix("Usage: "));
@@ -59,7 +60,8 @@ pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit 
     print_error(&Diagnostic::new(errors::USAGE, message, cause, fix), format)
 }
 
-/// The commands that resemble a mistyped one. One that retires a node or its data is named only if there is no other.
+/// The commands that resemble a mistyped one. One that retires a node or its data is named only if there is
+/// no other.
 fn similar_commands(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::Strings(similar)) = error.get(ContextKind::SuggestedSubcommand) else {
         return None;

@@ -18,7 +18,8 @@ fn describe_value(value: &Value) -> String {
     }
 }
 
-/// Names the values of a failed comparison, and adds a hint if the error comes from a type mismatch: without `--json`, `5` is a string.
+/// Names the values of a failed comparison, and adds a hint if the error comes from a type mismatch: without
+/// `--json`, `5` is a string.
 pub(super) fn with_type_hint(mut report: Diagnostic, e: &Error, expected: Option<&Value>) -> Diagnostic {
     if report.code == errors::VALUE_WRONG_TYPE && report.details.get("found").is_some_and(|t| t == "string") {
         report.fix =

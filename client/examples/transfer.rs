@@ -1,4 +1,5 @@
-//! Moves 10 from one key to another in a transaction: `cargo run -p kvnode-client --example transfer [HOST:PORT]`
+//! Moves 10 from one key to another in a transaction:
+//! `cargo run -p kvnode-client --example transfer [HOST:PORT]`
 
 use client::{Client, Data, Error, Value};
 

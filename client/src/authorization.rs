@@ -54,7 +54,8 @@ fn read(path: &Path) -> Result<String, String> {
 }
 
 impl Authorization {
-    /// With both a token and a file, the token is used until the file is first read again. `fallback` applies without either.
+    /// With both a token and a file, the token is used until the file is first read again. `fallback` applies
+    /// without either.
     pub(crate) fn new(
         token: Option<&str>,
         file: Option<&Path>,

@@ -47,7 +47,8 @@ impl Client {
         self.take_backup(v1::TakeBackupRequest { partial: false }).await
     }
 
-    /// Like [`Client::backup`], but it leaves out the partitions that have no quorum. The file's header then names them.
+    /// Like [`Client::backup`], but it leaves out the partitions that have no quorum. The file's header then
+    /// names them.
     pub async fn backup_partial(&self) -> Result<Backup, Error> {
         self.take_backup(v1::TakeBackupRequest { partial: true }).await
     }
@@ -68,7 +69,8 @@ impl Client {
         Ok(Backup { chunks: response.into_inner(), node })
     }
 
-    /// Has a node save the ring to its `--backup-to`, and waits until the file is verified. The deadline applies only to the start.
+    /// Has a node save the ring to its `--backup-to`, and waits until the file is verified. The deadline
+    /// applies only to the start.
     pub async fn save_backup(&self, request: v1::SaveBackupRequest) -> Result<v1::SaveBackupResponse, Error> {
         let (response, node) = self
             .run(Target::Endpoint, true, |c| async move { BackupsClient::new(c).save(request).await })
@@ -111,12 +113,14 @@ impl Client {
         self.promote_with(v1::PromoteRequest::default()).await
     }
 
-    /// Like [`Client::promote`], with a choice of the point. The deadline does not apply to loading that point.
+    /// Like [`Client::promote`], with a choice of the point. The deadline does not apply to loading that
+    /// point.
     pub async fn promote_with(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, Error> {
         self.change_role(backups::PROMOTE, &request).await
     }
 
-    /// Closes the ring to clients and saves its last writes, or undoes that. The deadline does not apply to saving them.
+    /// Closes the ring to clients and saves its last writes, or undoes that. The deadline does not apply to
+    /// saving them.
     pub async fn demote(&self, request: v1::DemoteRequest) -> Result<v1::DemoteResponse, Error> {
         self.change_role(backups::DEMOTE, &request).await
     }
@@ -146,7 +150,8 @@ impl Client {
             .restore)
     }
 
-    /// Loads one block of a backup file into the staged copy, which is discarded after a minute without this call.
+    /// Loads one block of a backup file into the staged copy, which is discarded after a minute without this
+    /// call.
     pub async fn load_collection_block(&self, request: v1::LoadCollectionBlockRequest) -> Result<(), Error> {
         self.call::<v1::LoadCollectionBlockResponse>(backups::LOAD_COLLECTION_BLOCK, &request).await.map(drop)
     }

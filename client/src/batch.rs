@@ -116,8 +116,8 @@ impl Operation {
         if self.lease.is_some() { self } else { Operation { kind: self.kind.keeping_ttl(), ..self } }
     }
 
-    /// Makes this an operation on a key of the collection `name`. All operations of a transaction may name only one
-    /// collection, and those of a batch none.
+    /// Makes this an operation on a key of the collection `name`. All operations of a transaction may name
+    /// only one collection, and those of a batch none.
     pub fn in_collection(self, name: &str) -> Operation {
         Operation { collection: Some(name.to_owned()), ..self }
     }
@@ -163,8 +163,8 @@ pub struct Answer {
 }
 
 impl Client {
-    /// Runs independent operations in one call: there is no atomicity and no order among them, and each has its
-    /// own result. The outer error means that there are no results at all.
+    /// Runs independent operations in one call: there is no atomicity and no order among them, and each has
+    /// its own result. The outer error means that there are no results at all.
     pub async fn batch(&self, operations: &[Operation]) -> Result<Vec<Result<Answer, Error>>, Error> {
         if let Some(operation) = operations.iter().find(|o| o.collection.is_some() || o.lease.is_some()) {
             let cause = format!(

@@ -79,7 +79,8 @@ impl CallStreams {
         &self.transport
     }
 
-    /// Makes a call, and returns its encoded response. `None` if no stream has taken it, so that it must go on its own.
+    /// Makes a call, and returns its encoded response. `None` if no stream has taken it, so that it must go
+    /// on its own.
     pub(crate) async fn call(
         self: &Arc<Self>,
         path: &str,

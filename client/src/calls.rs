@@ -81,38 +81,39 @@ impl Client {
             .map_err(Error::of_read)
     }
 
-    /// Runs forced recovery on the node at the first endpoint: whatever has lost its quorum is rebuilt from the
-    /// surviving replicas. With `execute` false, it is a dry run. Never fails over.
+    /// Runs forced recovery on the node at the first endpoint: whatever has lost its quorum is rebuilt from
+    /// the surviving replicas. With `execute` false, it is a dry run. Never fails over.
     pub async fn salvage(&self, execute: bool) -> Result<v1::SalvageResponse, Error> {
         let request = v1::SalvageRequest { execute };
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.salvage(request).await).await
     }
 
-    /// Makes the node at the first endpoint discard the data of `ring`, which must be its own ring, in favour of
-    /// another ring that it meets; the members join that ring. With `None`, it is a dry run. Never fails over.
+    /// Makes the node at the first endpoint discard the data of `ring`, which must be its own ring, in favour
+    /// of another ring that it meets; the members join that ring. With `None`, it is a dry run. Never fails
+    /// over.
     pub async fn dissolve(&self, ring: Option<&str>) -> Result<v1::DissolveResponse, Error> {
         let request = v1::DissolveRequest { ring: ring.unwrap_or_default().to_owned() };
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.dissolve(request).await).await
     }
 
-    /// Retires a member that is down for good, through the node at the first endpoint. `member` is its id or its
-    /// address. With `execute` false, it is a dry run. Never fails over.
+    /// Retires a member that is down for good, through the node at the first endpoint. `member` is its id or
+    /// its address. With `execute` false, it is a dry run. Never fails over.
     pub async fn remove_member(&self, member: &str, execute: bool) -> Result<v1::RemoveResponse, Error> {
         let request = v1::RemoveRequest { node: member.to_owned(), execute };
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.remove(request).await).await
     }
 
-    /// Raises the ring to the newest feature level, through the node at the first endpoint. No node can be rolled
-    /// back after that. The response names the members that prevent it. With `execute` false, it is a dry run.
-    /// Never fails over.
+    /// Raises the ring to the newest feature level, through the node at the first endpoint. No node can be
+    /// rolled back after that. The response names the members that prevent it. With `execute` false, it is a
+    /// dry run. Never fails over.
     pub async fn finish_upgrade(&self, execute: bool) -> Result<v1::FinishUpgradeResponse, Error> {
         let request = v1::FinishUpgradeRequest { execute };
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.finish_upgrade(request).await)
             .await
     }
 
-    /// Changes the number of replicas or their placement, through the node at the first endpoint. The default request only
-    /// reports the progress. Never fails over.
+    /// Changes the number of replicas or their placement, through the node at the first endpoint. The default
+    /// request only reports the progress. Never fails over.
     pub async fn change_layout(
         &self,
         request: v1::ChangeLayoutRequest,
@@ -121,22 +122,23 @@ impl Client {
             .await
     }
 
-    /// Makes the ring compare all replicas, and returns the progress. Start with a `run` of 0, and repeat the call with that of
-    /// the response until nothing is pending. Never fails over.
+    /// Makes the ring compare all replicas, and returns the progress. Start with a `run` of 0, and repeat the
+    /// call with that of the response until nothing is pending. Never fails over.
     pub async fn verify(&self, run: u64) -> Result<v1::VerifyResponse, Error> {
         let request = v1::VerifyRequest { run };
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.verify(request).await).await
     }
 
-    /// The reports on differing replicas that the node at the first endpoint has kept, the oldest first. Never fails over.
+    /// The reports on differing replicas that the node at the first endpoint has kept, the oldest first.
+    /// Never fails over.
     pub async fn differences(&self) -> Result<Vec<v1::DifferenceReport>, Error> {
         let request = v1::DifferencesRequest {};
         let call = async move |mut node: ClusterClient<_>| node.differences(request).await;
         Ok(self.call_first_endpoint(call).await?.reports)
     }
 
-    /// Ends the dispute in a partition: the replica of `member`, which is an id or an IP address, replaces those that differ
-    /// from it. [`Client::verify`] shows the result. Never fails over.
+    /// Ends the dispute in a partition: the replica of `member`, which is an id or an IP address, replaces
+    /// those that differ from it. [`Client::verify`] shows the result. Never fails over.
     pub async fn keep_replica(&self, partition: u32, member: &str) -> Result<v1::KeepReplicaResponse, Error> {
         let request = v1::KeepReplicaRequest { partition, node: member.to_owned() };
         self.call_first_endpoint(async move |mut node: ClusterClient<_>| node.keep_replica(request).await)

@@ -38,8 +38,8 @@ pub struct ChangeEvent {
     pub ttl: Option<Duration>,
     /// Names the transaction that has written a plain key.
     pub transaction: Option<String>,
-    /// Whether further events of the same revision follow in a later batch. Only a very large revision is split. The same holds
-    /// for a transaction with [`WatchChanges::whole_transactions`].
+    /// Whether further events of the same revision follow in a later batch. Only a very large revision is
+    /// split. The same holds for a transaction with [`WatchChanges::whole_transactions`].
     pub is_partial: bool,
 }
 
@@ -53,11 +53,11 @@ pub struct ChangeBatch {
     pub is_listing: bool,
     /// The number of partitions that the node cannot reach. Their changes follow when it can.
     pub partitions_unreachable: u32,
-    /// A lower bound for how far the consumer is behind, or zero if it has caught up. It includes the time for which the
-    /// batch has waited for the consumer.
+    /// A lower bound for how far the consumer is behind, or zero if it has caught up. It includes the time
+    /// for which the batch has waited for the consumer.
     pub lag: Duration,
-    /// Whether a copy with all events so far is the result of some of the committed transactions, run one after another.
-    /// Only [`WatchChanges::whole_transactions`] sets it.
+    /// Whether a copy with all events so far is the result of some of the committed transactions, run one
+    /// after another. Only [`WatchChanges::whole_transactions`] sets it.
     pub is_consistent: bool,
 }
 
@@ -83,7 +83,8 @@ pub struct ChangeWatch {
 }
 
 impl Client {
-    /// Watches every change of the plain keys with a prefix, exactly once. The ring must keep a history for the prefix.
+    /// Watches every change of the plain keys with a prefix, exactly once. The ring must keep a history for
+    /// the prefix.
     ///
     /// The changes of one key are in order, and so are those of one collection. Others have no common order.
     ///
@@ -123,14 +124,16 @@ impl WatchChanges {
         self
     }
 
-    /// Limits the events of a batch. The revision or log entry that reaches the limit stays whole. The default is 1000.
+    /// Limits the events of a batch. The revision or log entry that reaches the limit stays whole. The
+    /// default is 1000.
     pub fn limit(mut self, events: u32) -> WatchChanges {
         self.request.limit = events;
         self
     }
 
-    /// Delivers whole transactions, in an order in which they could have run, and sets [`ChangeBatch::is_consistent`]. The
-    /// watch then waits for an unavailable partition that it needs. It cannot have a share, or follow collections.
+    /// Delivers whole transactions, in an order in which they could have run, and sets
+    /// [`ChangeBatch::is_consistent`]. The watch then waits for an unavailable partition that it needs. It
+    /// cannot have a share, or follow collections.
     pub fn whole_transactions(mut self) -> WatchChanges {
         self.request.whole_transactions = true;
         self
@@ -142,8 +145,8 @@ impl WatchChanges {
         self
     }
 
-    /// Resumes at a [`ChangeWatch::position`]. To change the number of consumers, give each the positions of all former ones.
-    /// Without any, [`WatchChanges::start`] fails unless the watch starts with the values.
+    /// Resumes at a [`ChangeWatch::position`]. To change the number of consumers, give each the positions of
+    /// all former ones. Without any, [`WatchChanges::start`] fails unless the watch starts with the values.
     pub fn resume(mut self, positions: impl IntoIterator<Item = impl AsRef<[u8]>>) -> WatchChanges {
         self.request.positions =
             positions.into_iter().map(|position| position.as_ref().to_vec().into()).collect();
@@ -171,8 +174,8 @@ impl WatchChanges {
 }
 
 impl ChangeWatch {
-    /// The token from which another watch can continue this one, also during the initial values. It moves with batches without
-    /// events too, and must be stored outside the watched prefix.
+    /// The token from which another watch can continue this one, also during the initial values. It moves
+    /// with batches without events too, and must be stored outside the watched prefix.
     pub fn position(&self) -> &[u8] {
         &self.position
     }
@@ -197,14 +200,14 @@ impl ChangeWatch {
         Ok(())
     }
 
-    /// Waits for changes, and returns those that have arrived, up to the limit. Every few seconds it returns without any.
-    /// It is cancel safe: dropping the future loses nothing.
+    /// Waits for changes, and returns those that have arrived, up to the limit. Every few seconds it returns
+    /// without any. It is cancel safe: dropping the future loses nothing.
     ///
     /// # Errors
     ///
-    /// [`Error::Rejected`] with the code `KV-COL-001` if changes were missed. Discard what you have, and start again
-    /// [with the values](WatchChanges::with_values). After [`Error::Unavailable`] and [`Error::CannotConnect`], the next call
-    /// resumes the watch.
+    /// [`Error::Rejected`] with the code `KV-COL-001` if changes were missed. Discard what you have, and
+    /// start again [with the values](WatchChanges::with_values). After [`Error::Unavailable`] and
+    /// [`Error::CannotConnect`], the next call resumes the watch.
     pub async fn next(&mut self) -> Result<ChangeBatch, Error> {
         loop {
             if self.stream.is_none() {

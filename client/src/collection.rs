@@ -125,7 +125,8 @@ impl Collection {
         Ok(self.apply_one(Operation::patch(key, patch, Condition::Always)).await?.version)
     }
 
-    /// Like [`Client::add_on_number`]. The key keeps its lease. Returns the revision that last modified it, and the sum.
+    /// Like [`Client::add_on_number`]. The key keeps its lease. Returns the revision that last modified it,
+    /// and the sum.
     pub async fn add_on_number(&self, key: &str, by: &Value) -> Result<(u64, Option<Value>), Error> {
         self.apply_one(Operation::add_on_number(key, by)).await.map(|done| (done.version, done.value))
     }
@@ -223,13 +224,14 @@ impl Collection {
         Edited::of(answer, &node.address)
     }
 
-    /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch is
-    /// established when this returns.
+    /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch
+    /// is established when this returns.
     pub async fn watch(&self, span: Span, from: Option<u64>) -> Result<Watch, Error> {
         Watch::begin(self.clone(), span, from, None).await
     }
 
-    /// Like [`Collection::watch`], for the documents that match. One that stops matching is reported as deleted.
+    /// Like [`Collection::watch`], for the documents that match. One that stops matching is reported as
+    /// deleted.
     pub async fn watch_matching(
         &self,
         span: Span,
@@ -239,8 +241,8 @@ impl Collection {
         Watch::begin(self.clone(), span, from, Some(filter)).await
     }
 
-    /// Grants a lease that is renewed until it is dropped. Its keys are deleted immediately when it is dropped,
-    /// and within `ttl` (at least one second) if this process dies.
+    /// Grants a lease that is renewed until it is dropped. Its keys are deleted immediately when it is
+    /// dropped, and within `ttl` (at least one second) if this process dies.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         Lease::grant(self.clone(), ttl).await
     }

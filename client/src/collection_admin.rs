@@ -27,15 +27,16 @@ impl Client {
         self.call(collections::DESCRIBE_COLLECTION, &request).await
     }
 
-    /// Sets or removes the limit on the size of a collection's keys and leases. Setting one creates the collection.
+    /// Sets or removes the limit on the size of a collection's keys and leases. Setting one creates the
+    /// collection.
     pub async fn set_quota(&self, collection: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
         let quota = Some(quota_bytes.map_or(Quota::None(true), Quota::QuotaBytes));
         self.send_quota(&v1::SetQuotaRequest { collection: collection.to_owned(), quota, key_quota: None })
             .await
     }
 
-    /// The same for the limit on the number of its keys. An edit that would exceed it changes nothing, and fails with
-    /// `KV-COL-008`.
+    /// The same for the limit on the number of its keys. An edit that would exceed it changes nothing, and
+    /// fails with `KV-COL-008`.
     pub async fn set_key_quota(&self, collection: &str, quota_keys: Option<u64>) -> Result<(), Error> {
         let key_quota = Some(quota_keys.map_or(KeyQuota::NoKeyQuota(true), KeyQuota::QuotaKeys));
         let request = v1::SetQuotaRequest { collection: collection.to_owned(), quota: None, key_quota };
@@ -46,8 +47,8 @@ impl Client {
         self.call::<v1::SetQuotaResponse>(collections::SET_QUOTA, request).await.map(drop)
     }
 
-    /// Deletes a collection with its keys, leases, history and quota, and returns the revision of the deletion. Fails with
-    /// [`Error::NotFound`] if it does not exist.
+    /// Deletes a collection with its keys, leases, history and quota, and returns the revision of the
+    /// deletion. Fails with [`Error::NotFound`] if it does not exist.
     pub async fn delete_collection(&self, collection: &str) -> Result<u64, Error> {
         let request = &v1::DeleteCollectionRequest { collection: collection.to_owned() };
         // A repeated call would delete what clients have written since the first.
@@ -61,16 +62,17 @@ impl Client {
 }
 
 impl Collection {
-    /// Gives all keys with the prefix `from` the prefix `to` instead, in one revision. They keep their values and leases. Fails
-    /// with [`Error::Conflict`] if a key has the prefix `to`. It refuses more than 20,000 keys.
+    /// Gives all keys with the prefix `from` the prefix `to` instead, in one revision. They keep their values
+    /// and leases. Fails with [`Error::Conflict`] if a key has the prefix `to`. It refuses more than 20,000
+    /// keys.
     ///
     /// It moves nothing if no key has the prefix `from`, so it can be repeated after an unknown outcome.
     pub async fn move_prefix(&self, from: &str, to: &str) -> Result<v1::MovePrefixResponse, Error> {
         self.move_keys(from, to, false).await
     }
 
-    /// Like [`Collection::move_prefix`], for any number of keys. It moves only the first ones, so repeat it while the
-    /// response says `has_more`. Other keys may have the prefix `to`, but none is overwritten.
+    /// Like [`Collection::move_prefix`], for any number of keys. It moves only the first ones, so repeat it
+    /// while the response says `has_more`. Other keys may have the prefix `to`, but none is overwritten.
     pub async fn move_prefix_part(&self, from: &str, to: &str) -> Result<v1::MovePrefixResponse, Error> {
         self.move_keys(from, to, true).await
     }

@@ -25,7 +25,8 @@ use tower_service::Service;
 
 /// How long a step of connecting to a nearby node may take, before another node is tried.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A commit that was given up must not reach its node after the ring has forgotten the fence of its id, which takes a minute.
+/// A commit that was given up must not reach its node after the ring has forgotten the fence of its id, which
+/// takes a minute.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(20);
 /// The same while nothing is known of the path. It covers two lost packets at a round trip of 600 ms.
 pub(crate) const SLOW_STEP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -104,8 +105,9 @@ impl ClientTlsOptions {
     }
 }
 
-/// The TLS error, if any, that closed the last connection to a server. With TLS 1.3, a client learns only after
-/// the handshake that its certificate was rejected, and the HTTP/2 layer reduces that error to a string.
+/// The TLS error, if any, that closed the last connection to a server. With TLS 1.3, a client learns only
+/// after the handshake that its certificate was rejected, and the HTTP/2 layer reduces that error to a
+/// string.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastTlsError(Arc<Mutex<Arc<OnceLock<tls::Error>>>>);
 

@@ -23,7 +23,8 @@ use tonic_health::pb::health_client::HealthClient;
 
 /// The members and routes are refreshed on the first call after they reach this age.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
-/// Without calls, they are refreshed this often, so that the client still knows a member after all nodes were replaced.
+/// Without calls, they are refreshed this often, so that the client still knows a member after all nodes were
+/// replaced.
 const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// A node's distance is the quickest of this many calls, one in each refresh.
 const TIMED_CALLS: u32 = 8;
@@ -108,7 +109,8 @@ impl Client {
             self.0.is_refused.store(matches!(view, Err(NoView::Refused)), Ordering::Relaxed);
             match view {
                 Ok(view) => {
-                    // Routed calls never try the failed endpoints, so nothing else would move the next refresh away from them.
+                    // Routed calls never try the failed endpoints, so nothing else would move the next
+                    // refresh away from them.
                     if failures > 0 {
                         self.prefer(&node);
                     }

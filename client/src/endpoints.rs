@@ -76,7 +76,8 @@ impl Endpoints {
         self.given.iter().any(|endpoint| endpoint.is_expanded)
     }
 
-    /// Connects to the first node that answers. Returns the node for calls that must go to the first endpoint.
+    /// Connects to the first node that answers. Returns the node for calls that must go to the first
+    /// endpoint.
     pub(crate) async fn connect(&self) -> Result<Arc<Node>, Error> {
         let attempts = self.given.iter().map(|endpoint| self.connect_to(endpoint)).collect();
         let connected = net::first_success(STEP_TIMEOUT, attempts).await.map_err(merge)?;
@@ -136,7 +137,8 @@ impl Endpoint {
         is_due
     }
 
-    /// A node gets one address of each family: a dual-stack host is one node, and this machine may reach only one family.
+    /// A node gets one address of each family: a dual-stack host is one node, and this machine may reach only
+    /// one family.
     fn update(&self, addresses: &[SocketAddr]) {
         let Some(first) = addresses.first() else { return };
         let mut nodes = self.nodes.lock();

@@ -84,8 +84,8 @@ pub enum Error {
     /// Not applied, and a retry would fail too: the request is malformed, too large or not implemented.
     #[error("{0}")]
     Rejected(Box<Detail>),
-    /// Not applied: until the deadline, every endpoint had no quorum or was not ready, overloaded or full, or a read got
-    /// no response.
+    /// Not applied: until the deadline, every endpoint had no quorum or was not ready, overloaded or full, or
+    /// a read got no response.
     #[error("{0}")]
     Unavailable(Box<Detail>),
     /// Not applied: no endpoint was reachable.
@@ -173,7 +173,8 @@ impl Error {
         self.detail().is_some_and(|detail| detail.is_any_of(&[code]))
     }
 
-    /// Completes the advice for a refused lease. The request names no key, so the node cannot tell which permission is needed.
+    /// Completes the advice for a refused lease. The request names no key, so the node cannot tell which
+    /// permission is needed.
     pub(crate) fn of_lease_for(mut self, prefix: &str) -> Error {
         if let Error::Rejected(detail) = &mut self
             && let Some((command, _)) = detail.fix.split_once("--write PREFIX'")
@@ -440,8 +441,8 @@ pub(crate) fn is_never_sent(status: &Status) -> bool {
     false
 }
 
-/// Whether a node has refused a call of etcd's API without applying it. That API has no error details, and etcd's own client
-/// retries a write on exactly this text.
+/// Whether a node has refused a call of etcd's API without applying it. That API has no error details, and
+/// etcd's own client retries a write on exactly this text.
 fn is_etcd_refusal(status: &Status) -> bool {
     status.code() == Code::Unavailable && status.message() == "there is no connection available"
 }

@@ -34,7 +34,8 @@ impl Filter {
         self
     }
 
-    /// The mistake for which a node would refuse the expression, such as `True`, if there is one. This asks no node.
+    /// The mistake for which a node would refuse the expression, such as `True`, if there is one. This asks
+    /// no node.
     pub fn warnings(&self) -> Vec<String> {
         let parameters = self.0.parameters.clone().into_iter();
         let parameters =
@@ -156,7 +157,8 @@ impl FindPage {
 }
 
 impl Client {
-    /// Returns one page of the plain keys that match. A key that matches throughout is returned, but a page is no snapshot.
+    /// Returns one page of the plain keys that match. A key that matches throughout is returned, but a page
+    /// is no snapshot.
     pub async fn find(&self, find: &Find) -> Result<FindPage, Error> {
         self.find_in("", find).await
     }

@@ -43,8 +43,9 @@ async fn send(mut channel: Channel, request: &Request<Bytes>) -> Result<Response
 }
 
 impl Client {
-    /// Sends an idempotent request, and to one more node after every `delay`. Returns the first successful response, of at most
-    /// `bytes_max`, that `decode` accepts. Otherwise the error's cause is what a node has answered.
+    /// Sends an idempotent request, and to one more node after every `delay`. Returns the first successful
+    /// response, of at most `bytes_max`, that `decode` accepts. Otherwise the error's cause is what a node
+    /// has answered.
     #[doc(hidden)]
     pub async fn send_hedged<T>(
         &self,
@@ -69,9 +70,11 @@ impl Client {
         Ok(self.hedge(delay, Retry::UntilResponse, Target::Endpoint, Effect::Idempotent, call).await?.0)
     }
 
-    /// Gives this client and `other` some members to fail over to, and returns how many nodes they know. Unlike routing, it keeps no connection to them.
+    /// Gives this client and `other` some members to fail over to, and returns how many nodes they know.
+    /// Unlike routing, it keeps no connection to them.
     ///
-    /// A member that is reported as down is kept while there is room, because the node that says so may be the one that is cut off.
+    /// A member that is reported as down is kept while there is room, because the node that says so may be
+    /// the one that is cut off.
     #[doc(hidden)]
     pub async fn learn_members(&self, other: &Client) -> Result<usize, Error> {
         let (members, known) = (self.members().await?, self.0.discovered.read().clone());

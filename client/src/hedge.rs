@@ -26,7 +26,8 @@ use tonic::Status;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
     UntilDeadline,
-    /// Once a node has responded with an error, each of the others gets one more attempt, and that error is reported.
+    /// Once a node has responded with an error, each of the others gets one more attempt, and that error is
+    /// reported.
     UntilResponse,
 }
 

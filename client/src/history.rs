@@ -54,14 +54,15 @@ impl PlainChange {
 }
 
 impl Client {
-    /// Adds a rule that keeps the changes under a prefix, or changes its limits. A limit of 0 stays as it is, or gets its default.
-    /// When it returns, every later change is kept.
+    /// Adds a rule that keeps the changes under a prefix, or changes its limits. A limit of 0 stays as it is,
+    /// or gets its default. When it returns, every later change is kept.
     pub async fn keep_history(&self, rule: &v1::HistoryRule) -> Result<v1::SetHistoryRuleResponse, Error> {
         let request = &v1::SetHistoryRuleRequest { rule: Some(rule.clone()) };
         self.call(documents::SET_HISTORY_RULE, request).await
     }
 
-    /// Removes the rule for the plain keys or the `collections` with this prefix, and discards its history. Returns whether it existed.
+    /// Removes the rule for the plain keys or the `collections` with this prefix, and discards its history.
+    /// Returns whether it existed.
     pub async fn remove_history_rule(&self, prefix: &str, collections: bool) -> Result<bool, Error> {
         let request = &v1::RemoveHistoryRuleRequest { prefix: prefix.to_owned(), collections };
         Ok(self.call::<v1::RemoveHistoryRuleResponse>(documents::REMOVE_HISTORY_RULE, request).await?.existed)
@@ -72,8 +73,8 @@ impl Client {
         self.call(documents::LIST_HISTORY_RULES, &v1::ListHistoryRulesRequest {}).await
     }
 
-    /// Returns the retained changes of a plain key that a rule covers. To paginate, pass the `version` of the last change as `before`.
-    /// A page has about `limit` changes, where 0 means 1000.
+    /// Returns the retained changes of a plain key that a rule covers. To paginate, pass the `version` of the
+    /// last change as `before`. A page has about `limit` changes, where 0 means 1000.
     pub async fn plain_history(
         &self,
         key: &str,

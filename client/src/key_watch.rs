@@ -53,8 +53,9 @@ pub struct KeyWatch {
 impl Client {
     /// Watches the plain keys with a prefix. The watch is established when this returns.
     ///
-    /// A copy that applies the changes converges on the ring's state, and no key goes back in time. Intermediate values may be
-    /// skipped, a state may be repeated, and different keys have no common order. [`Client::mirror`] keeps such a copy.
+    /// A copy that applies the changes converges on the ring's state, and no key goes back in time.
+    /// Intermediate values may be skipped, a state may be repeated, and different keys have no common order.
+    /// [`Client::mirror`] keeps such a copy.
     pub async fn watch_keys(
         &self,
         prefix: &str,
@@ -112,7 +113,8 @@ impl Client {
 }
 
 impl KeyWatch {
-    /// The token from which another watch can continue this one. It is empty until the initial values have ended.
+    /// The token from which another watch can continue this one. It is empty until the initial values have
+    /// ended.
     pub fn position(&self) -> &[u8] {
         &self.request.position
     }
@@ -137,12 +139,14 @@ impl KeyWatch {
         Ok(())
     }
 
-    /// Waits for changes. Every few seconds it returns without any. It is cancel safe: dropping the future loses nothing.
+    /// Waits for changes. Every few seconds it returns without any. It is cancel safe: dropping the future
+    /// loses nothing.
     ///
     /// # Errors
     ///
-    /// [`Error::Rejected`] with the code `KV-COL-001` if changes were missed. Discard what you have, and start again with
-    /// [`Start::WithValues`]. After [`Error::Unavailable`] and [`Error::CannotConnect`], the next call resumes the watch.
+    /// [`Error::Rejected`] with the code `KV-COL-001` if changes were missed. Discard what you have, and
+    /// start again with [`Start::WithValues`]. After [`Error::Unavailable`] and [`Error::CannotConnect`], the
+    /// next call resumes the watch.
     pub async fn next(&mut self) -> Result<KeyChanges, Error> {
         loop {
             if self.stream.is_none() {
@@ -199,8 +203,9 @@ impl Mirror {
         self.partitions_unreachable
     }
 
-    /// Waits until some entries have changed, and returns their keys. If changes were missed, it lists the keys again, and
-    /// replaces all entries at once. It is cancel safe, and after an error the next call continues.
+    /// Waits until some entries have changed, and returns their keys. If changes were missed, it lists the
+    /// keys again, and replaces all entries at once. It is cancel safe, and after an error the next call
+    /// continues.
     pub async fn changed(&mut self) -> Result<Vec<String>, Error> {
         loop {
             let changed = self.step().await?;

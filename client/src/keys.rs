@@ -21,8 +21,8 @@ use std::time::Duration;
 
 /// The plain keys, or the keys of one collection; see [`Client::keys`].
 ///
-/// In a collection, a key's version is the revision that last modified it, and its TTL is that of its lease. Results and
-/// errors are the same for both kinds, except that in a collection:
+/// In a collection, a key's version is the revision that last modified it, and its TTL is that of its lease.
+/// Results and errors are the same for both kinds, except that in a collection:
 ///
 /// - `Condition::Version(0)` holds for a missing key;
 /// - a string equals the same bytes;
@@ -176,8 +176,8 @@ impl Keys {
         }
     }
 
-    /// As [`Client::set_ttl`]. A key in a collection moves to a new lease, or to none. Its former lease ends only if that
-    /// was granted for a TTL and has no other keys.
+    /// As [`Client::set_ttl`]. A key in a collection moves to a new lease, or to none. Its former lease ends
+    /// only if that was granted for a TTL and has no other keys.
     pub async fn set_ttl(
         &self,
         key: &str,
@@ -192,7 +192,8 @@ impl Keys {
         }
     }
 
-    /// Like [`Keys::put`], but the key expires when it would have without this write; see [`Operation::keeping_ttl`].
+    /// Like [`Keys::put`], but the key expires when it would have without this write; see
+    /// [`Operation::keeping_ttl`].
     pub async fn put_keeping_ttl(&self, key: &str, value: Value, condition: Condition) -> Result<u64, Error> {
         Ok(self.write_keeping_ttl(Operation::put(key, &value, condition)).await?.version)
     }

@@ -155,27 +155,30 @@ impl fmt::Debug for Token {
 impl Builder {
     /// Sets the bearer token, created by `kvnode user`, for nodes that require a login.
     ///
-    /// It may be a credential from `kvnode user add --credential`. Endpoints without a scheme then use TLS, and the client trusts
-    /// the nodes of that ring under any host name.
+    /// It may be a credential from `kvnode user add --credential`. Endpoints without a scheme then use TLS,
+    /// and the client trusts the nodes of that ring under any host name.
     pub fn token(mut self, token: impl Into<String>) -> Builder {
         self.token = Some(Token(token.into()));
         self
     }
 
-    /// Takes the token or credential from a file, and reads that again every second and after a refusal, so that it can be rotated.
+    /// Takes the token or credential from a file, and reads that again every second and after a refusal, so
+    /// that it can be rotated.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Builder {
         self.token_file = Some(path.into());
         self
     }
 
-    /// Asks `current` for the token, unless one is set. For holders of a ring's secret, and not a stable interface.
+    /// Asks `current` for the token, unless one is set. For holders of a ring's secret, and not a stable
+    /// interface.
     #[doc(hidden)]
     pub fn default_token(mut self, current: impl Fn() -> String + Send + Sync + 'static) -> Builder {
         self.token_provider = Some(Provider::new(move || Ok(current())));
         self
     }
 
-    /// Asks `current` for the certificates of each connection. For nodes and the command line, and not a stable interface.
+    /// Asks `current` for the certificates of each connection. For nodes and the command line, and not a
+    /// stable interface.
     #[doc(hidden)]
     pub fn tls_credentials(
         mut self,
@@ -191,22 +194,22 @@ impl Builder {
         self
     }
 
-    /// Whether the deadline is postponed, by up to five minutes, while data flows to or from the node. Large values and
-    /// batches then succeed on a slow link. Default: false.
+    /// Whether the deadline is postponed, by up to five minutes, while data flows to or from the node. Large
+    /// values and batches then succeed on a slow link. Default: false.
     pub fn wait_for_transfers(mut self, waits: bool) -> Builder {
         self.waits_for_transfers = waits;
         self
     }
 
-    /// Whether each address of a host name is an endpoint of its own. Otherwise all calls for that name share the connection
-    /// to one of them. Default: true.
+    /// Whether each address of a host name is an endpoint of its own. Otherwise all calls for that name share
+    /// the connection to one of them. Default: true.
     pub fn expand_names(mut self, expands: bool) -> Builder {
         self.expands_names = expands;
         self
     }
 
-    /// Sets the timeout for establishing a connection. By default, the lookup and the TCP and TLS handshakes may each take 4 s
-    /// for the first connection. Later handshakes get 1 s and two round trips.
+    /// Sets the timeout for establishing a connection. By default, the lookup and the TCP and TLS handshakes
+    /// may each take 4 s for the first connection. Later handshakes get 1 s and two round trips.
     pub fn connect_timeout(mut self, timeout: Duration) -> Builder {
         self.connect_timeout = Some(timeout);
         self
@@ -218,29 +221,31 @@ impl Builder {
         self
     }
 
-    /// Whether to discover the members and send each request first to the leader of its key or collection. A batch or
-    /// transaction goes to the leader of one of its keys, and listings are spread over the nearest members. The endpoints serve
-    /// if no member is reachable at its advertised address. Default: true.
+    /// Whether to discover the members and send each request first to the leader of its key or collection. A
+    /// batch or transaction goes to the leader of one of its keys, and listings are spread over the nearest
+    /// members. The endpoints serve if no member is reachable at its advertised address. Default: true.
     pub fn route_to_leader(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;
         self
     }
 
-    /// Whether the calls to a node share one stream. Each call keeps its own deadline, retries and result, and none waits for
-    /// another. Without it, a write takes one more log entry, which keeps a proxy from repeating it. Default: true.
+    /// Whether the calls to a node share one stream. Each call keeps its own deadline, retries and result,
+    /// and none waits for another. Without it, a write takes one more log entry, which keeps a proxy from
+    /// repeating it. Default: true.
     pub fn combine_calls(mut self, combines: bool) -> Builder {
         self.combines_calls = combines;
         self
     }
 
-    /// Sends each call as a plain gRPC stub does: on its own, and without a ticket. For benchmarks, and not a stable interface.
+    /// Sends each call as a plain gRPC stub does: on its own, and without a ticket. For benchmarks, and not a
+    /// stable interface.
     #[doc(hidden)]
     pub fn plain_calls(self, is_plain: bool) -> Builder {
         Builder { combines_calls: !is_plain, expects_proxies: !is_plain, ..self }
     }
 
-    /// Sets the CA certificate (PEM) used to verify servers. Endpoints without a scheme then use TLS, like those
-    /// with `https://`. The TLS files are reloaded for each connection.
+    /// Sets the CA certificate (PEM) used to verify servers. Endpoints without a scheme then use TLS, like
+    /// those with `https://`. The TLS files are reloaded for each connection.
     pub fn ca_file(mut self, ca: impl Into<PathBuf>) -> Builder {
         self.security.files.ca = Some(ca.into());
         self
@@ -259,15 +264,16 @@ impl Builder {
         self
     }
 
-    /// Whether to skip host name verification and accept any server certificate signed by the CA. Use it only if
-    /// the CA issues server certificates to this ring's nodes alone; they can then have any address. Default: false.
+    /// Whether to skip host name verification and accept any server certificate signed by the CA. Use it only
+    /// if the CA issues server certificates to this ring's nodes alone; they can then have any address.
+    /// Default: false.
     pub fn danger_skip_host_verification(mut self, skips: bool) -> Builder {
         self.security.skips_host_verification = skips;
         self
     }
 
-    /// Whether endpoints without a scheme fall back to plaintext if the server does not speak TLS. Use it while
-    /// migrating a ring to TLS. Default: false.
+    /// Whether endpoints without a scheme fall back to plaintext if the server does not speak TLS. Use it
+    /// while migrating a ring to TLS. Default: false.
     pub fn falls_back_to_plain(mut self, falls_back: bool) -> Builder {
         self.security.falls_back_to_plain = falls_back;
         self
@@ -343,8 +349,8 @@ impl Inner {
 }
 
 impl Client {
-    /// Connects with the defaults to any of `endpoints`, each `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
-    /// A name with several addresses is several endpoints.
+    /// Connects with the defaults to any of `endpoints`, each `HOST:PORT`, `http://HOST:PORT` or
+    /// `https://HOST:PORT`. A name with several addresses is several endpoints.
     pub async fn connect<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Result<Client, Error> {
         Client::builder(endpoints).connect().await
     }
@@ -421,7 +427,8 @@ impl Client {
         self.run_within(self.attempt_max(target, effect), target, effect, call).await
     }
 
-    /// Reads what a node knows about its ring. Every node answers at once, so a silent one is skipped if there is another.
+    /// Reads what a node knows about its ring. Every node answers at once, so a silent one is skipped if
+    /// there is another.
     async fn ask_any<T, F, A>(&self, call: F) -> Result<T, Error>
     where
         F: Fn(Channel) -> A,
@@ -437,8 +444,9 @@ impl Client {
         if is_brief { self.attempt_timeout() } else { self.0.config.deadline }
     }
 
-    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node, if there is another.
-    /// It is a little more than half of the deadline, because by default a node reports a missing quorum after exactly half.
+    /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive
+    /// node, if there is another. It is a little more than half of the deadline, because by default a node
+    /// reports a missing quorum after exactly half.
     pub(crate) fn attempt_timeout(&self) -> Duration {
         let has_other = self.0.endpoints.count() > 1 || self.0.discovered.read().len() > 1;
         if has_other { self.0.config.deadline / 20 * 11 } else { self.0.config.deadline }
@@ -449,7 +457,8 @@ impl Client {
         if self.0.config.waits_for_transfers { node.link().postpone(sent, until) } else { until }
     }
 
-    /// Like [`Client::run`], but abandons an attempt after `attempt_max`. That doubles when every endpoint has been too slow.
+    /// Like [`Client::run`], but abandons an attempt after `attempt_max`. That doubles when every endpoint
+    /// has been too slow.
     pub(crate) fn run_within<T, F, A>(
         &self,
         attempt_max: Duration,

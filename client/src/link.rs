@@ -19,7 +19,8 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_mins(5);
 pub(crate) struct Link {
     /// How long the last TCP handshake took.
     round_trip: Mutex<Duration>,
-    /// How long the quickest of its timed calls took, and their number. Unlike a handshake, a call passes through a proxy.
+    /// How long the quickest of its timed calls took, and their number. Unlike a handshake, a call passes
+    /// through a proxy.
     quickest_call: Mutex<Option<(Duration, u32)>>,
     bytes: AtomicUsize,
     progressed_at: Mutex<Option<Instant>>,
@@ -56,7 +57,8 @@ impl Link {
         }
     }
 
-    /// The deadline of a wait from `since` to `until`, postponed while data moves: the response may be that data, or behind it.
+    /// The deadline of a wait from `since` to `until`, postponed while data moves: the response may be that
+    /// data, or behind it.
     pub(crate) fn postpone(&self, since: Instant, until: Instant) -> Instant {
         let gap = PROGRESS_GAP_MAX.min(until.saturating_duration_since(since));
         self.progressed_at.lock().map_or(until, |at| (at + gap).clamp(until, until + TRANSFER_TIME_MAX))

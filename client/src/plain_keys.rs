@@ -12,7 +12,8 @@ use proto::methods::kv::DESCRIBE;
 use proto::v1;
 use std::time::Duration;
 
-/// A stale listing also goes to the next node after this time. It reads every partition, so it is slower than other reads.
+/// A stale listing also goes to the next node after this time. It reads every partition, so it is slower than
+/// other reads.
 pub(crate) const LISTING_HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// The time that a key has left.
@@ -135,15 +136,17 @@ impl Client {
         }
     }
 
-    /// Lists the plain keys with `prefix` that this user may read, in byte order. To paginate, pass the last key of the
-    /// previous page as `after`. A page has at most `limit` keys, where 0 means 1000, and never more than 10,000.
+    /// Lists the plain keys with `prefix` that this user may read, in byte order. To paginate, pass the last
+    /// key of the previous page as `after`. A page has at most `limit` keys, where 0 means 1000, and never
+    /// more than 10,000.
     ///
     /// A key that exists throughout is listed, but a page is no snapshot. Each call asks every node.
     pub async fn list_keys(&self, prefix: &str, after: Option<&str>, limit: u32) -> Result<KeyPage, Error> {
         Ok(self.list_page(&first_keys(prefix, after, limit)).await?.value)
     }
 
-    /// Like [`Client::list_keys`], as a stale read: see [`Client::get_stale`]. Check [`KeyPage::partitions_missing`].
+    /// Like [`Client::list_keys`], as a stale read: see [`Client::get_stale`]. Check
+    /// [`KeyPage::partitions_missing`].
     pub async fn list_keys_stale(
         &self,
         prefix: &str,

@@ -29,8 +29,8 @@ use tonic_health::pb::health_client::HealthClient;
 
 /// How long an unreachable endpoint is tried only as a last resort.
 const COOLDOWN: Duration = Duration::from_secs(2);
-/// A silent connection with open calls is pinged after this, and closed if it stays silent as long again. On a slow link,
-/// the ping waits for seconds behind an upload.
+/// A silent connection with open calls is pinged after this, and closed if it stays silent as long again. On
+/// a slow link, the ping waits for seconds behind an upload.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// What the builder has set for the connections to each node.
@@ -124,7 +124,8 @@ impl Node {
         }
     }
 
-    /// Makes the calls of an unconnected node name a ring of their own, which is unknown until [`Node::learn_ring`].
+    /// Makes the calls of an unconnected node name a ring of their own, which is unknown until
+    /// [`Node::learn_ring`].
     pub(crate) fn pinned(mut self) -> Node {
         self.connector.ring = PinnedRing::default();
         self.connector.ring.set(UNKNOWN_RING);
@@ -196,8 +197,8 @@ impl Node {
         *self.last_answer.lock() = Some(Instant::now());
     }
 
-    /// A call that was sent at `sent` is overdue. The node has stalled unless it has answered others since: moving the
-    /// watches of a node that is merely busy would add load, and make the next node slow too.
+    /// A call that was sent at `sent` is overdue. The node has stalled unless it has answered others since:
+    /// moving the watches of a node that is merely busy would add load, and make the next node slow too.
     pub(crate) fn overdue(&self, sent: Instant) {
         if self.last_answer.lock().is_none_or(|answer| answer < sent) {
             self.stall();
@@ -232,9 +233,9 @@ impl Node {
     }
 
     /// Checks that the node is ready, before the first write is sent to it. A paused or isolated node accepts
-    /// connections, and so does a proxy whose node is down, such as the one behind Docker's published ports. A write
-    /// could not fail over from there, because its outcome would be unknown. As the last resort, a silent or unready
-    /// node passes: it may only be slow, or still have a quorum for this key.
+    /// connections, and so does a proxy whose node is down, such as the one behind Docker's published ports.
+    /// A write could not fail over from there, because its outcome would be unknown. As the last resort, a
+    /// silent or unready node passes: it may only be slow, or still have a quorum for this key.
     pub(crate) async fn confirm(&self, channel: Channel, is_last_resort: bool) -> Result<Channel, Error> {
         if self.is_confirmed.load(Ordering::Relaxed) {
             return Ok(channel);
@@ -269,7 +270,8 @@ impl Node {
         Err(self.cannot_connect(why))
     }
 
-    /// Like [`Node::confirm`], but an earlier check does not count, and a node that is not ready never passes.
+    /// Like [`Node::confirm`], but an earlier check does not count, and a node that is not ready never
+    /// passes.
     pub(crate) async fn confirm_again(&self, channel: Channel) -> Result<Channel, Error> {
         self.is_confirmed.store(false, Ordering::Relaxed);
         self.confirm(channel, false).await
@@ -281,7 +283,8 @@ impl Node {
         channels.get(i.checked_rem(channels.len()).unwrap_or(0)).cloned()
     }
 
-    /// An `async fn` is compiled again in each crate that awaits it, and this one contains the whole HTTP/2 client.
+    /// An `async fn` is compiled again in each crate that awaits it, and this one contains the whole HTTP/2
+    /// client.
     pub(crate) fn connect(
         &self,
         first_step_timeout: Option<Duration>,
@@ -325,7 +328,8 @@ impl Node {
         Ok(first)
     }
 
-    /// Classifies a gRPC status, recognizing TLS failures. `is_read` says that the operation is safe to repeat.
+    /// Classifies a gRPC status, recognizing TLS failures. `is_read` says that the operation is safe to
+    /// repeat.
     pub(crate) fn failed(&self, status: &Status, is_read: bool) -> FailedAttempt {
         if self.is_pinned && refusing_ring(status).is_some() {
             self.has_other_ring.store(true, Ordering::Relaxed);

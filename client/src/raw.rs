@@ -31,8 +31,8 @@ macro_rules! unary {
 }
 
 impl Client {
-    /// Makes any gRPC call that is safe to repeat, with this client's TLS, failover and deadline. An attempt is abandoned after
-    /// `attempt_max`. For `kvnode copy`, and not a stable interface.
+    /// Makes any gRPC call that is safe to repeat, with this client's TLS, failover and deadline. An attempt
+    /// is abandoned after `attempt_max`. For `kvnode copy`, and not a stable interface.
     #[doc(hidden)]
     pub async fn call_idempotent<T, A: Future<Output = Result<T, Status>>>(
         &self,
@@ -68,12 +68,14 @@ impl Client {
         etcd_range, KvClient::range, etcd::RangeRequest => etcd::RangeResponse, Read
     }
     unary! {
-        /// etcd's `KV.Txn`. Unlike other writes, it can be repeated by a proxy, because etcd's API has no tickets.
+        /// etcd's `KV.Txn`. Unlike other writes, it can be repeated by a proxy, because etcd's API has no
+        /// tickets.
         ///
-        /// So make each write conditional on its key's `mod_revision`, and treat a failed condition as an unknown outcome: read
-        /// the keys again. `kvnode import` and `kvnode copy` do that. A revision never recurs, so a repetition then fails its
-        /// conditions, unless all keys that it puts were new and have since been deleted. In that case it creates them again, as
-        /// those commands would do themselves after the lost response.
+        /// So make each write conditional on its key's `mod_revision`, and treat a failed condition as an
+        /// unknown outcome: read the keys again. `kvnode import` and `kvnode copy` do that. A revision never
+        /// recurs, so a repetition then fails its conditions, unless all keys that it puts were new and have
+        /// since been deleted. In that case it creates them again, as those commands would do themselves
+        /// after the lost response.
         etcd_txn, KvClient::txn, etcd::TxnRequest => etcd::TxnResponse, Write
     }
     unary! {

@@ -67,7 +67,8 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// Connects for the next attempt. `failed` is the previous one, with its status, or with none if it has timed out.
+    /// Connects for the next attempt. `failed` is the previous one, with its status, or with none if it has
+    /// timed out.
     pub(crate) async fn next(
         mut self,
         failed: Option<(Sending, Option<Status>)>,

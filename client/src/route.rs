@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// A member is as near as the nearest node if its calls take at most half as long again, plus this. That spans the zones of a region.
+/// A member is as near as the nearest node if its calls take at most half as long again, plus this. That
+/// spans the zones of a region.
 const NEAR_MARGIN: Duration = Duration::from_millis(2);
-/// So many consecutive reads go to the same node. Alternating after each would split every message into smaller ones.
+/// So many consecutive reads go to the same node. Alternating after each would split every message into
+/// smaller ones.
 const READS_PER_TURN: usize = 128;
 
 /// Where a call goes first. Without a route, it goes to the endpoints in their order.
@@ -21,7 +23,8 @@ const READS_PER_TURN: usize = 128;
 pub(crate) enum Target<'a> {
     /// The leader of this key or collection, or else a near member.
     Leader(&'a str),
-    /// For a read of this plain key: the same, unless one node leads all partitions and the others can relieve it.
+    /// For a read of this plain key: the same, unless one node leads all partitions and the others can
+    /// relieve it.
     Reader(&'a str),
     /// Any of the nearest members.
     Near,

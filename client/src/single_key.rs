@@ -31,13 +31,14 @@ impl Client {
         self.put_if(key, value, Condition::Always).await
     }
 
-    /// Writes `value` to `key` and returns the new version, or [`Error::Conflict`] if `condition` does not hold.
+    /// Writes `value` to `key` and returns the new version, or [`Error::Conflict`] if `condition` does not
+    /// hold.
     pub async fn put_if(&self, key: &str, value: Value, condition: Condition) -> Result<u64, Error> {
         Ok(self.run_operation(Operation::put(key, &value, condition)).await?.version)
     }
 
-    /// Writes `value` to `key` with a time to live, if `condition` holds, and returns the new version. The key is
-    /// deleted within a second after `ttl` has passed, unless it is overwritten first.
+    /// Writes `value` to `key` with a time to live, if `condition` holds, and returns the new version. The
+    /// key is deleted within a second after `ttl` has passed, unless it is overwritten first.
     pub async fn put_for(
         &self,
         key: &str,
@@ -48,8 +49,9 @@ impl Client {
         Ok(self.run_operation(Operation::put_for(key, &value, condition, ttl)).await?.version)
     }
 
-    /// Makes `key` expire after `ttl` from now, or with `None` never, if `condition` holds. The value stays, and the key gets
-    /// a new version, which is returned. Fails with [`Error::NotFound`] if the key does not exist.
+    /// Makes `key` expire after `ttl` from now, or with `None` never, if `condition` holds. The value stays,
+    /// and the key gets a new version, which is returned. Fails with [`Error::NotFound`] if the key does not
+    /// exist.
     pub async fn set_ttl(
         &self,
         key: &str,
@@ -71,20 +73,22 @@ impl Client {
     }
 
     /// Compare-and-swap: writes `new` to `key` if its value is `old`, and returns the new version. Fails with
-    /// [`Error::Conflict`], which has the current value, or with [`Error::NotFound`] if the key does not exist.
+    /// [`Error::Conflict`], which has the current value, or with [`Error::NotFound`] if the key does not
+    /// exist.
     pub async fn test_and_set(&self, key: &str, old: Value, new: Value) -> Result<u64, Error> {
         Ok(self.run_operation(Operation::test_and_set(key, &old, &new)).await?.version)
     }
 
-    /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the new
-    /// version, and the sum if the node still has it. The key keeps its time of expiry; see also [`Client::add_on_number_for`].
+    /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the
+    /// new version, and the sum if the node still has it. The key keeps its time of expiry; see also
+    /// [`Client::add_on_number_for`].
     pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
         let answer = self.run_operation(Operation::add_on_number(key, &by)).await?;
         Ok((answer.version, answer.value))
     }
 
-    /// Like [`Client::add_on_number`], for a counter that expires: a TTL that is running is kept, and a key without one
-    /// gets `ttl`. Adding zero to an existing key changes nothing.
+    /// Like [`Client::add_on_number`], for a counter that expires: a TTL that is running is kept, and a key
+    /// without one gets `ttl`. Adding zero to an existing key changes nothing.
     pub async fn add_on_number_for(
         &self,
         key: &str,
@@ -98,15 +102,15 @@ impl Client {
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }
 
-    /// Prepends `add` to the list at `key`, then removes the first occurrence of each of `remove`; a missing key
-    /// counts as the empty list. Returns the new version.
+    /// Prepends `add` to the list at `key`, then removes the first occurrence of each of `remove`; a missing
+    /// key counts as the empty list. Returns the new version.
     pub async fn add_del_on_list(&self, key: &str, add: &[Value], remove: &[Value]) -> Result<u64, Error> {
         Ok(self.run_operation(Operation::add_del_on_list(key, add, remove)).await?.version)
     }
 
-    /// Changes a part of the document at `key`, atomically and exactly once, and returns its version. Concurrent patches
-    /// of different fields do not conflict. Fails with [`Error::Conflict`] if a JSON Patch fails a `test` or names a
-    /// missing path.
+    /// Changes a part of the document at `key`, atomically and exactly once, and returns its version.
+    /// Concurrent patches of different fields do not conflict. Fails with [`Error::Conflict`] if a JSON Patch
+    /// fails a `test` or names a missing path.
     pub async fn patch(&self, key: &str, patch: &Patch) -> Result<u64, Error> {
         self.patch_if(key, patch, Condition::Always).await
     }

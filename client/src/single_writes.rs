@@ -76,7 +76,8 @@ impl Client {
             };
             let result = self.run_since(begin, attempt_max, target, Effect::Write, call).await;
             result.map_err(|error| {
-                // A restored ring would refuse the other points too. A login that has ended fails the next read of one.
+                // A restored ring would refuse the other points too. A login that has ended fails the next
+                // read of one.
                 if error.has_code(errors::COMMIT_UNKNOWN) || error.is_unauthenticated() {
                     self.0.points.clear();
                 }
@@ -98,7 +99,8 @@ impl Client {
         };
         match decider.point(write.request.size_bytes(), begin).await {
             Ok(point) => Ok(Some(point)),
-            // The key or the caller is refused, and the write's own error says that best. Or a proxy allows only some methods.
+            // The key or the caller is refused, and the write's own error says that best. Or a proxy allows
+            // only some methods.
             Err(Error::Rejected(detail))
                 if detail.status != Code::ResourceExhausted || is_too_large(&detail.code) =>
             {

@@ -124,8 +124,9 @@ impl Snapshot {
         FindPage::of(answer.into_inner(), find, &node.address)
     }
 
-    /// Lists the collections, each with the revision that shows it at the instant of the snapshot. The snapshot does not keep that
-    /// revision from being compacted. Call this early, because it reports the snapshot as lost once a collection has been deleted.
+    /// Lists the collections, each with the revision that shows it at the instant of the snapshot. The
+    /// snapshot does not keep that revision from being compacted. Call this early, because it reports the
+    /// snapshot as lost once a collection has been deleted.
     pub async fn collections(&self) -> Result<Vec<(String, u64)>, Error> {
         let mut next = v1::SnapshotCollectionsRequest { snapshot: self.id.clone(), ..Default::default() };
         let mut all = Vec::new();

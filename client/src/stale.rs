@@ -29,8 +29,8 @@ pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(40);
 pub struct Stale<T> {
     /// What was read.
     pub value: T,
-    /// The value reflects every write that was acknowledged more than this long before the call. `None` if the age is
-    /// unknown, as at a node that has not reached a quorum since it restarted.
+    /// The value reflects every write that was acknowledged more than this long before the call. `None` if
+    /// the age is unknown, as at a node that has not reached a quorum since it restarted.
     pub age: Option<Duration>,
 }
 
@@ -56,9 +56,9 @@ impl<T> Stale<Option<T>> {
 }
 
 impl Client {
-    /// Like [`Client::get`], from any reachable replica and without a quorum. Fails with [`Error::Unavailable`] if no
-    /// replica is reachable, or none has an age of at most `age_max`. It tries every node, but does not wait for the
-    /// ring to recover.
+    /// Like [`Client::get`], from any reachable replica and without a quorum. Fails with
+    /// [`Error::Unavailable`] if no replica is reachable, or none has an age of at most `age_max`. It tries
+    /// every node, but does not wait for the ring to recover.
     pub async fn get_stale(
         &self,
         key: &str,

@@ -62,7 +62,8 @@ impl<T> Stream<T> {
         &self.node.address
     }
 
-    /// The next message and its node. If the stream has ended and another may be opened, it empties `slot`. Cancel safe.
+    /// The next message and its node. If the stream has ended and another may be opened, it empties `slot`.
+    /// Cancel safe.
     pub(crate) async fn next(
         slot: &mut Option<Stream<T>>,
         client: &Client,

@@ -17,7 +17,8 @@ use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-/// An empty, memory-only node of `kvnode dev` on free loopback ports. It ends when it is dropped, or with this process.
+/// An empty, memory-only node of `kvnode dev` on free loopback ports. It ends when it is dropped, or with
+/// this process.
 #[derive(Debug)]
 pub struct DevNode {
     process: Child,
@@ -25,7 +26,8 @@ pub struct DevNode {
 }
 
 impl DevNode {
-    /// Starts the program that the variable `KVNODE_PROGRAM` names, or else `kvnode` from the `PATH`. It blocks until the node serves.
+    /// Starts the program that the variable `KVNODE_PROGRAM` names, or else `kvnode` from the `PATH`. It
+    /// blocks until the node serves.
     pub fn start() -> io::Result<DevNode> {
         let program = std::env::var_os("KVNODE_PROGRAM").filter(|program| !program.is_empty());
         DevNode::start_program(program.unwrap_or_else(|| "kvnode".into()))

@@ -31,10 +31,11 @@ use handle::gets_of;
 impl Client {
     /// Runs `body` as a transaction and commits it: strictly serializable over all keys that it touches.
     ///
-    /// After a conflict, the closure is retried until it commits or the deadline passes, so it should have no side
-    /// effects outside the transaction. If it returns an error, nothing is committed. If the commit's response is
-    /// lost, the client sends it again, and returns [`Error::Unknown`] only if no node can report the outcome in time.
-    /// [`Transaction::collection`] adds the keys of one collection, and [`Client::holding`] requires a lock or a lease.
+    /// After a conflict, the closure is retried until it commits or the deadline passes, so it should have no
+    /// side effects outside the transaction. If it returns an error, nothing is committed. If the commit's
+    /// response is lost, the client sends it again, and returns [`Error::Unknown`] only if no node can report
+    /// the outcome in time. [`Transaction::collection`] adds the keys of one collection, and
+    /// [`Client::holding`] requires a lock or a lease.
     ///
     /// An `Ok` commits the writes so far, so make the application's own checks before the first write.
     ///
@@ -59,7 +60,8 @@ impl Client {
 
     /// Returns the entries that `keys` had at one instant, in their order, with `None` for a missing key.
     ///
-    /// Up to 1000 keys with 64 MiB of values take one call. More can end in [`Error::Conflict`] if they keep changing.
+    /// Up to 1000 keys with 64 MiB of values take one call. More can end in [`Error::Conflict`] if they keep
+    /// changing.
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<str>>,
@@ -68,20 +70,22 @@ impl Client {
         self.holding_nothing().get_many(&gets).await
     }
 
-    /// Runs `operations` in order as one transaction, at most once. If one fails, nothing is written, and that error is returned.
-    /// Some of them may be in one collection; see [`Operation::in_collection`].
+    /// Runs `operations` in order as one transaction, at most once. If one fails, nothing is written, and
+    /// that error is returned. Some of them may be in one collection; see [`Operation::in_collection`].
     ///
-    /// Up to 1000 operations take one call, which the server retries after a conflict, so it suits contended keys.
+    /// Up to 1000 operations take one call, which the server retries after a conflict, so it suits contended
+    /// keys.
     ///
-    /// `Ok` means committed. Among the results, a get of a missing key is [`Error::NotFound`]. They are `None` if the response was
-    /// lost and a node has confirmed the commit, or if their values exceed 64 MiB. If the request was lost, it runs again. The error is
-    /// [`Error::Unknown`] only if no node can tell the outcome in time.
+    /// `Ok` means committed. Among the results, a get of a missing key is [`Error::NotFound`]. They are
+    /// `None` if the response was lost and a node has confirmed the commit, or if their values exceed 64 MiB.
+    /// If the request was lost, it runs again. The error is [`Error::Unknown`] only if no node can tell the
+    /// outcome in time.
     pub async fn commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
         self.holding_nothing().commit(operations).await
     }
 
-    /// Like [`Client::commit`], but at first it runs the operations in one call and commits them in another. Its results
-    /// then survive a lost response. Only after a conflict does the server take over the retries.
+    /// Like [`Client::commit`], but at first it runs the operations in one call and commits them in another.
+    /// Its results then survive a lost response. Only after a conflict does the server take over the retries.
     pub async fn prepare_and_commit(&self, operations: &[Operation]) -> Result<Option<Answers>, Error> {
         self.holding_nothing().commit_operations(operations, true).await
     }
@@ -120,8 +124,8 @@ impl Collection {
         self.holding_nothing().transaction(body).await
     }
 
-    /// Returns the entries that `keys` had at one revision, in their order, with `None` for a missing key. Up to 1000 keys take
-    /// one call, unless their values are very large.
+    /// Returns the entries that `keys` had at one revision, in their order, with `None` for a missing key. Up
+    /// to 1000 keys take one call, unless their values are very large.
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<str>>,

@@ -6,7 +6,8 @@ use crate::{Client, Error};
 use proto::methods::{backups, users};
 use proto::v1;
 
-/// The key whose partition records the ticket of a change. A client cannot name the collection that holds the users.
+/// The key whose partition records the ticket of a change. A client cannot name the collection that holds the
+/// users.
 const TICKET_KEY: &str = "users";
 
 impl Client {
@@ -20,7 +21,8 @@ impl Client {
         self.call(users::LIST_ROLES, &request).await
     }
 
-    /// Changes users and roles atomically, and at most once. [`Error::Conflict`] if one that it puts has changed since it was read.
+    /// Changes users and roles atomically, and at most once. [`Error::Conflict`] if one that it puts has
+    /// changed since it was read.
     pub async fn apply_users(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Error> {
         // A removal has no condition, so a repeated one could remove a new user of the same name.
         let write = self.key_write(TICKET_KEY, users::APPLY, &request);

@@ -19,12 +19,12 @@
 //!
 //! Invariants:
 //! 1. Each event is delivered once, and those of one key in order. The position covers exactly those.
-//! 2. A transaction with places is delivered after all events before its places, and in one batch unless it is
-//!    too large.
+//! 2. A transaction with places is delivered after all events before its places, and in one batch unless it
+//!    is too large.
 //! 3. The copy counts as consistent only when every transaction is delivered whole that had committed before
 //!    the last break of invariant 2. The start of a watch counts as such a break.
-//! 4. Its memory is bounded. Beyond one limit it keeps only the names of entries, and reads their events again
-//!    when they are due. Beyond the other it passes events on as they come, which breaks invariant 2.
+//! 4. Its memory is bounded. Beyond one limit it keeps only the names of entries, and reads their events
+//!    again when they are due. Beyond the other it passes events on as they come, which breaks invariant 2.
 //!
 //! Source: `docs/design/watches.md`, "Whole transactions".
 
@@ -94,7 +94,8 @@ enum Mode {
     Whole,
     /// This transaction is too large for one batch, and nothing else is delivered until it has ended.
     Splitting(TxId),
-    /// As the feed brings them, until no listing or entry is unfinished, and the position has reached this entry.
+    /// As the feed brings them, until no listing or entry is unfinished, and the position has reached this
+    /// entry.
     Passing(Option<(PartitionId, Index)>),
 }
 
@@ -166,7 +167,8 @@ impl Assembler {
         matches!(self.mark, Mark::Cleared) && !matches!(self.mode, Mode::Passing(_))
     }
 
-    /// Takes the end of each partition's log, from linearizable reads that have begun after the last batch was taken.
+    /// Takes the end of each partition's log, from linearizable reads that have begun after the last batch
+    /// was taken.
     pub fn set_ends(&mut self, ends: &[Index]) {
         if self.needs_ends() && ends.len() == self.buffer.read.indexes.len() {
             let locked = (0..).map(PartitionId).zip(ends.iter().copied()).collect();
@@ -257,7 +259,8 @@ impl Assembler {
         self.due.clear();
     }
 
-    /// The next batch, which ends with the transaction that reaches `events_max`. If it is empty, a request has to follow.
+    /// The next batch, which ends with the transaction that reaches `events_max`. If it is empty, a request
+    /// has to follow.
     pub fn take(&mut self, events_max: usize) -> Assembled {
         let mut batch = Batch { events: Vec::new(), bytes: 0, events_max: events_max.max(1) };
         match self.mode {

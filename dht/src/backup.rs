@@ -57,7 +57,8 @@ enum Phase {
     Restore(RestorePhase),
     /// A step of a request to this ring as a standby.
     Standby(StandbyPhase),
-    /// An operator's step on one collection. `if_aborted` is the error to report if the partition answers that it was aborted.
+    /// An operator's step on one collection. `if_aborted` is the error to report if the partition answers
+    /// that it was aborted.
     Collection { if_aborted: BackupError },
 }
 
@@ -97,7 +98,8 @@ impl Backups {
         request: BackupRequest,
     ) {
         let next = match request {
-            // A backup covers the whole ring, all but some partitions, or one collection (a key space as in etcd).
+            // A backup covers the whole ring, all but some partitions, or one collection (a key space as in
+            // etcd).
             BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
             BackupRequest::BeginPartial { skipped } => Cut::partial(ctx, skipped).pin(ctx),
             BackupRequest::BeginCollection { collection } => {
@@ -111,7 +113,8 @@ impl Backups {
             }
             BackupRequest::BeginLink { since } => {
                 match since.map(|since| chain::decode(ctx, &since)).transpose() {
-                    // `Cuts` takes a link's cut instead of the phases here, and `on_link_opened` then replies.
+                    // `Cuts` takes a link's cut instead of the phases here, and `on_link_opened` then
+                    // replies.
                     Ok(since) => return cuts.begin_link(ctx, id, since),
                     Err(error) => Next::Reply(Err(error)),
                 }
@@ -140,7 +143,8 @@ impl Backups {
         self.proceed(ctx, gateway, id, next);
     }
 
-    /// Continues a `BeginLink` request once `Cuts` has taken its cut: opens the stream of the base or delta, and replies.
+    /// Continues a `BeginLink` request once `Cuts` has taken its cut: opens the stream of the base or delta,
+    /// and replies.
     pub(crate) fn on_link_opened(&mut self, ctx: &mut Context, gateway: &mut Gateway, link: OpenedLink) {
         if let Some((request, since)) = link.request {
             let result = chain::open(ctx, &mut self.streams, since.as_ref(), &link.cut);
@@ -209,7 +213,8 @@ impl Backups {
         }
     }
 
-    /// The periodic work: forgets the backups whose client has stopped reading, and looks out for the end of an awaited restore.
+    /// The periodic work: forgets the backups whose client has stopped reading, and looks out for the end of
+    /// an awaited restore.
     pub(crate) fn maintain(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
         // The pins of those backups expire by themselves.
         self.streams.expire(ctx);
@@ -220,8 +225,8 @@ impl Backups {
     }
 }
 
-/// Asks a partition whether the ring has been opened. This node refuses clients until it knows that, and if it has no
-/// replicas, it sees it in no log.
+/// Asks a partition whether the ring has been opened. This node refuses clients until it knows that, and if
+/// it has no replicas, it sees it in no log.
 fn inspect_random_partition(ctx: &mut Context, gateway: &mut Gateway) {
     let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());
     let inspect = GatewayOp::Backup(None, Box::new(BackupOp::Inspect));
@@ -235,7 +240,8 @@ fn on_result_without_job(ctx: &mut Context, result: OperationResult) {
     }
 }
 
-/// The nodes that have pins of a backup, each with one of the partitions that it has pinned, since an operation must name one.
+/// The nodes that have pins of a backup, each with one of the partitions that it has pinned, since an
+/// operation must name one.
 #[derive(Debug, Default)]
 struct Holders(BTreeMap<NodeRef, PartitionId>);
 

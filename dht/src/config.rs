@@ -11,7 +11,8 @@ use ring::{NodeId, NodeRef, Profile, RingId, Zone};
 
 /// The number of replicas of each partition, unless the operator chooses another.
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
-/// In one iteration of the event loop, *finds* (queries by a filter on JSON values) may do `slice_work_bytes` divided by this.
+/// In one iteration of the event loop, *finds* (queries by a filter on JSON values) may do `slice_work_bytes`
+/// divided by this.
 const FIND_SLICE_DIVISOR: usize = 16;
 /// Work is light if this many inputs like it fit into a slice.
 const LIGHT_INPUTS_PER_SLICE: usize = 16;
@@ -19,21 +20,24 @@ const LIGHT_INPUTS_PER_SLICE: usize = 16;
 const SETTLE_STEP_WORK_BYTES: usize = 4 << 10;
 /// A slice has at least this many such steps, however small it is.
 const SETTLE_STEPS_MIN: usize = 16;
-/// A write is *large* if it takes at least `undecided_bytes_max` divided by this, which is 256 KiB by default.
+/// A write is *large* if it takes at least `undecided_bytes_max` divided by this, which is 256 KiB by
+/// default.
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
 const HEADER_BYTES: usize = 1 << 10;
-/// A replica's *change log* names the keys that it has changed lately, for watches and incremental backups. This limits all
-/// change logs of a node with much memory, which then hold between a quarter and half a million changes.
+/// A replica's *change log* names the keys that it has changed lately, for watches and incremental backups.
+/// This limits all change logs of a node with much memory, which then hold between a quarter and half a
+/// million changes.
 pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
-/// This much of the change logs stays even when data needs the memory, so that a full node still serves the watchers that keep
-/// up.
+/// This much of the change logs stays even when data needs the memory, so that a full node still serves the
+/// watchers that keep up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
-/// A replica retains applied log entries for lagging members. Such a log is *surplus* if it is so long that a snapshot would be
-/// no more expensive to send. This limits the total size of the surplus logs.
+/// A replica retains applied log entries for lagging members. Such a log is *surplus* if it is so long that a
+/// snapshot would be no more expensive to send. This limits the total size of the surplus logs.
 pub(crate) const SURPLUS_LOG_BYTES_MAX: usize = 64 << 20;
 
-/// The most messages for which the replicas are prefetched at once. That many replicas fit into the CPU's cache together.
+/// The most messages for which the replicas are prefetched at once. That many replicas fit into the CPU's
+/// cache together.
 pub const PREFETCHED_MESSAGES_MAX: usize = 32;
 
 /// The settings of one node's core.
@@ -44,8 +48,8 @@ pub struct Config {
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// The length of the successor list in Chord, the overlay through which nodes find each other. At least twice the
-    /// replication factor.
+    /// The length of the successor list in Chord, the overlay through which nodes find each other. At least
+    /// twice the replication factor.
     pub successors: usize,
     /// Whether the gateway caches partition leaders. If not, every operation has to find the leader itself.
     #[cfg(feature = "test-hooks")]
@@ -64,29 +68,33 @@ pub struct Config {
     pub zone: Option<Zone>,
     /// The failure domain of this node's machine, which applies if the operator has named none.
     pub machine_zone: Option<Zone>,
-    /// Whether `machine_zone` names only this node's container. All such nodes share one zone instead, because any of them
-    /// may share a machine.
+    /// Whether `machine_zone` names only this node's container. All such nodes share one zone instead,
+    /// because any of them may share a machine.
     pub is_machine_hidden: bool,
-    /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. The versions of keys are derived from it, and
-    /// start at 1 without it.
+    /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. The versions of keys are
+    /// derived from it, and start at 1 without it.
     pub clock_origin_ms: Option<u64>,
     /// The zone whose members should lead, while they are fit to.
     pub leader_zone: Option<Zone>,
-    /// If this is a *virtual* node, an additional one inside a process, the node with which that process has started.
+    /// If this is a *virtual* node, an additional one inside a process, the node with which that process has
+    /// started.
     pub process: Option<NodeId>,
-    /// A node gives replicas to emptier nodes above this share of its memory for data. It is well below the limit, because the
-    /// data keeps growing during a move.
+    /// A node gives replicas to emptier nodes above this share of its memory for data. It is well below the
+    /// limit, because the data keeps growing during a move.
     pub shed_above_per_mille: u64,
-    /// A partition whose collections have this much data is moved to even out the nodes' data, however much memory is free.
+    /// A partition whose collections have this much data is moved to even out the nodes' data, however much
+    /// memory is free.
     pub spread_bytes_min: usize,
-    /// A partition is *busy* if its collections get this many operations. The leaders of those are spread over the nodes.
+    /// A partition is *busy* if its collections get this many operations. The leaders of those are spread
+    /// over the nodes.
     pub busy_operations_per_second: u64,
-    /// How long a partition keeps a placement override that it no longer needs. An override names other members than the
-    /// computed ones.
+    /// How long a partition keeps a placement override that it no longer needs. An override names other
+    /// members than the computed ones.
     pub override_hold: Duration,
     /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
-    /// Whether partitions with the same members share one log. If not, this node has all its partitions released.
+    /// Whether partitions with the same members share one log. If not, this node has all its partitions
+    /// released.
     pub shares_logs: bool,
     /// How long the placement must be unchanged before partitions join a shared log.
     pub sharing_delay: Duration,
@@ -106,16 +114,19 @@ pub struct Config {
     pub ping_interval: Duration,
     /// A node is suspected after this long without contact, plus three round trips to it.
     pub suspect_after: Duration,
-    /// A node is declared dead after this long without contact. The replicas of a memory-only node are then replaced.
+    /// A node is declared dead after this long without contact. The replicas of a memory-only node are then
+    /// replaced.
     pub dead_after: Duration,
-    /// How long a node that has created a ring waits before it serves, in case the members of an existing ring are probing for
-    /// it. The actual wait is at least `suspect_after` plus two `rejoin_probe_interval`s.
+    /// How long a node that has created a ring waits before it serves, in case the members of an existing
+    /// ring are probing for it. The actual wait is at least `suspect_after` plus two
+    /// `rejoin_probe_interval`s.
     pub probation: Duration,
     /// The interval between the probes that invite lost members to rejoin, and between join requests.
     pub rejoin_probe_interval: Duration,
     /// How often a leader checks for lagging members.
     pub leader_tick_interval: Duration,
-    /// How often replicas check that they are up to date. On a healthy ring, a local read is at most this stale.
+    /// How often replicas check that they are up to date. On a healthy ring, a local read is at most this
+    /// stale.
     pub freshness_interval: Duration,
     /// The upper bound of the random delay before an election, without backoff.
     pub election_wait_max: Duration,
@@ -163,17 +174,18 @@ pub struct Config {
     pub replace_after: Duration,
     /// How long a stopping node may hand over. A memory-only node stays longer if its exit would lose data.
     pub stop_timeout: Duration,
-    /// Whether a node refrains from creating a ring while a node at one of its join addresses (seeds) may be in one.
+    /// Whether a node refrains from creating a ring while a node at one of its join addresses (seeds) may be
+    /// in one.
     pub waits_for_seeds: bool,
-    /// The members that the previous process at this address knew. With `waits_for_seeds`, a starting node asks them first, and
-    /// creates no ring while one of them may be running.
+    /// The members that the previous process at this address knew. With `waits_for_seeds`, a starting node
+    /// asks them first, and creates no ring while one of them may be running.
     pub former_members: Vec<NodeRef>,
     /// How long it waits for those that are silent. `None` sets no limit.
     pub former_members_timeout: Option<Duration>,
     /// Whether a ring that this node creates is closed to clients until a backup has been restored into it.
     pub awaits_restore: bool,
-    /// Whether such a closed ring is a *standby*, which applies another ring's backups until it is promoted. Its error messages
-    /// then ask for the promotion instead of a restore.
+    /// Whether such a closed ring is a *standby*, which applies another ring's backups until it is promoted.
+    /// Its error messages then ask for the promotion instead of a restore.
     pub is_standby: bool,
     /// Why the node is closed to clients from its start, until `Request::SetClosure` changes that.
     pub closure: Option<Closure>,
@@ -181,7 +193,8 @@ pub struct Config {
     pub yielded_to: Option<(RingId, NodeRef)>,
 
     // The disk, and the limits on messages and on work.
-    /// Checkpoints (snapshots of replicas inside the WAL) start when the WAL exceeds 1.5 times the live data plus this.
+    /// Checkpoints (snapshots of replicas inside the WAL) start when the WAL exceeds 1.5 times the live data
+    /// plus this.
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
     pub disk_stall_after: Duration,
@@ -189,8 +202,8 @@ pub struct Config {
     pub message_bytes_max: usize,
     /// A message carries log entries until their size and work reach this, and at least one.
     pub batch_bytes_max: usize,
-    /// A leader proposes nothing large or expensive while the size and work of a partition's undecided entries
-    /// exceed this. It is also what a leader sends to a follower ahead of its votes.
+    /// A leader proposes nothing large or expensive while the size and work of a partition's undecided
+    /// entries exceed this. It is also what a leader sends to a follower ahead of its votes.
     pub undecided_bytes_max: usize,
     /// A durable node takes no further entries or chunks while this many bytes wait for the next sync.
     pub wal_batch_bytes_max: usize,
@@ -200,12 +213,13 @@ pub struct Config {
     pub replay_work_bytes_max: usize,
 
     // The delay after a crash, and periodic work.
-    /// How long a node that has crashed does not lead after its return. It doubles while the node keeps crashing.
+    /// How long a node that has crashed does not lead after its return. It doubles while the node keeps
+    /// crashing.
     pub restart_delay: Duration,
     /// How often a leader logs the remaining times of TTLs that are longer than this.
     pub ttl_checkpoint_interval: Duration,
-    /// How often a leader compares hashes of the replicas of its partitions to detect divergence, unless one comparison takes
-    /// longer.
+    /// How often a leader compares hashes of the replicas of its partitions to detect divergence, unless one
+    /// comparison takes longer.
     pub comparison_interval: Duration,
     /// The state that a comparison hashes in one step.
     pub comparison_slice_bytes: usize,
@@ -215,17 +229,20 @@ pub struct Config {
     // Compatibility.
     /// The release, as reported to peers.
     pub version: String,
-    /// The newest peer protocol that this node speaks. The simulator lowers it to imitate the previous release.
+    /// The newest peer protocol that this node speaks. The simulator lowers it to imitate the previous
+    /// release.
     pub peer_protocol_max: Protocol,
 }
 
 impl Config {
-    /// The newest feature level that this node supports. A ring's level says which commands all its members may use.
+    /// The newest feature level that this node supports. A ring's level says which commands all its members
+    /// may use.
     pub fn feature_level_max(&self) -> Level {
         self.peer_protocol_max.level_max()
     }
 
-    /// Whether a write of this size is large. Under load, large writes are held back first, so that small ones still pass.
+    /// Whether a write of this size is large. Under load, large writes are held back first, so that small
+    /// ones still pass.
     pub(crate) fn is_large(&self, bytes: usize) -> bool {
         bytes >= self.large_bytes_min()
     }
@@ -250,22 +267,24 @@ impl Config {
         (self.slice_work_bytes / FIND_SLICE_DIVISOR).max(1)
     }
 
-    /// The steps of one slice in which replicas settle, that is, do the bookkeeping that large entries have left for later.
-    /// Each step takes about as long as writing a key.
+    /// The steps of one slice in which replicas settle, that is, do the bookkeeping that large entries have
+    /// left for later. Each step takes about as long as writing a key.
     pub(crate) fn settle_steps(&self) -> usize {
         (self.slice_work_bytes / SETTLE_STEP_WORK_BYTES).max(SETTLE_STEPS_MIN)
     }
 
-    /// The size limit of a write or a result. An entry of this size fits into a message after a batch of others.
+    /// The size limit of a write or a result. An entry of this size fits into a message after a batch of
+    /// others.
     pub fn payload_bytes_max(&self) -> usize {
         self.message_bytes_max.saturating_sub(self.batch_bytes_max).saturating_sub(HEADER_BYTES)
     }
 
-    /// The size limit of a collection's history. With a quota on the collection's data, it is at most that quota plus its
-    /// unused part. A deletion moves data into the history and raises this limit by as much, so it fits even in a full
-    /// collection.
+    /// The size limit of a collection's history. With a quota on the collection's data, it is at most that
+    /// quota plus its unused part. A deletion moves data into the history and raises this limit by as much,
+    /// so it fits even in a full collection.
     ///
-    /// For example, with a quota of 10 MB and 10 MB of data, the limit is 10 MB. After 4 MB are deleted, it is 14 MB.
+    /// For example, with a quota of 10 MB and 10 MB of data, the limit is 10 MB. After 4 MB are deleted, it
+    /// is 14 MB.
     pub fn collection_history_bytes_max(&self, quota_bytes: Option<u64>, data_bytes: u64) -> usize {
         let Some(quota_bytes) = quota_bytes else { return self.history_bytes_max };
         let unused_bytes = quota_bytes.saturating_sub(data_bytes);
@@ -273,7 +292,8 @@ impl Config {
         self.history_bytes_max.min(usize::try_from(bytes).unwrap_or(usize::MAX))
     }
 
-    /// The size limit of the metadata in a snapshot chunk. The other half of a message is for the chunk's keys.
+    /// The size limit of the metadata in a snapshot chunk. The other half of a message is for the chunk's
+    /// keys.
     pub(crate) fn metadata_bytes_max(&self) -> usize {
         self.message_bytes_max / 2
     }
@@ -293,7 +313,8 @@ impl Config {
 
     /// What the node `id` publishes for the placement of replicas: its zone, process and memory limit.
     pub(crate) fn profile(&self, id: NodeId, level: Level) -> Profile {
-        // All nodes change to the shared zone together. One by one, they would pile the replicas onto the last of the others.
+        // All nodes change to the shared zone together. One by one, they would pile the replicas onto the
+        // last of the others.
         let machine = if self.is_machine_hidden && level.has(Capability::HiddenMachines) {
             Zone::try_from(format!("{}unknown", Zone::MACHINE_PREFIX)).ok()
         } else {

@@ -59,14 +59,15 @@ use store::history::Rules;
 use store::{CommandResult, Key, SessionSeq};
 use tx_clock::TxClock;
 
-/// Identifies a log entry that this node's gateway has asked for. A follower on this node that applies the entry passes the
-/// result to the gateway directly (`Context::local_results`).
+/// Identifies a log entry that this node's gateway has asked for. A follower on this node that applies the
+/// entry passes the result to the gateway directly (`Context::local_results`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OwnEntry {
-    /// The write with this sequence number in one of the gateway's client sessions, which keep a retry from being applied twice.
+    /// The write with this sequence number in one of the gateway's client sessions, which keep a retry from
+    /// being applied twice.
     Execute(SessionSeq),
-    /// The opening of a client session. `nonce` is the serial number of that request, and `leader` is the leader that the local
-    /// replica follows.
+    /// The opening of a client session. `nonce` is the serial number of that request, and `leader` is the
+    /// leader that the local replica follows.
     OpenSession { nonce: u64, leader: Option<NodeRef> },
 }
 
@@ -121,8 +122,8 @@ pub(crate) struct Context {
     pub(crate) journal: Option<Box<Journal>>,
     pub(crate) disk: DiskState,
     pub(crate) memory: MemoryState,
-    /// This node's copy of the rules that say which changes the partitions keep for watches. It can be older than those that a
-    /// partition has logged.
+    /// This node's copy of the rules that say which changes the partitions keep for watches. It can be older
+    /// than those that a partition has logged.
     pub(crate) history_rules: Rules,
     started_at: Time,
     pub(crate) rng: ChaCha8Rng,
@@ -133,7 +134,8 @@ pub(crate) struct Context {
     pub(crate) loopback: VecDeque<(Message, Option<Trace>)>,
     /// Results of this gateway's operations, as applied by this node's follower replicas.
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
-    /// The partition of each scan of a single partition that waits for its next slice, in the order of their turns.
+    /// The partition of each scan of a single partition that waits for its next slice, in the order of their
+    /// turns.
     pub(crate) find_turns: VecDeque<PartitionId>,
     pub(crate) filters: FilterCache,
     /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
@@ -141,7 +143,8 @@ pub(crate) struct Context {
     /// The checks of listed ranges, on their way from a coordinator to a sweep, or back.
     pub(crate) range_checks: VecDeque<crate::sweep::CheckStep>,
     pub(crate) reserved_ranges: reserved_ranges::ReservedRanges,
-    /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a time.
+    /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a
+    /// time.
     pub(crate) garbage: Garbage,
 
     // The current input.
@@ -154,8 +157,8 @@ pub(crate) struct Context {
     /// This and `totals` are for metrics.
     pub(crate) rounds: Rounds,
     pub(crate) totals: Totals,
-    /// Identifies the latest repair of any replica that this node has heard of. A repair changes a replica's values but not
-    /// their versions.
+    /// Identifies the latest repair of any replica that this node has heard of. A repair changes a replica's
+    /// values but not their versions.
     pub(crate) last_repair: Option<u64>,
     /// Until this time, moves that restore no replica wait for the next attempt at a cut.
     pub(crate) moves_wait_until: Time,
@@ -235,8 +238,9 @@ impl Context {
         self.restore_wait.is_closed() && matches!(self.phase, Phase::Member | Phase::Leaving)
     }
 
-    /// Starts a boot of a durable node. Peers remember the counters of its earlier boots, so each counter jumps ahead by having
-    /// the boot's number in its high bits. One of them is the *incarnation*, which orders the gossip about this node.
+    /// Starts a boot of a durable node. Peers remember the counters of its earlier boots, so each counter
+    /// jumps ahead by having the boot's number in its high bits. One of them is the *incarnation*, which
+    /// orders the gossip about this node.
     pub(crate) fn begin_boot(&mut self, boots: Boots) {
         let boot = boots.current().boot;
         self.boots = boots;
@@ -252,8 +256,8 @@ impl Context {
         }
     }
 
-    /// Like `store_node`, but also holds back all effects until that write is synced, so that none reveals a state which a crash
-    /// could undo.
+    /// Like `store_node`, but also holds back all effects until that write is synced, so that none reveals a
+    /// state which a crash could undo.
     pub(crate) fn barrier(&mut self) {
         if let Some(journal) = &mut self.journal {
             journal.barrier();
@@ -288,14 +292,15 @@ impl Context {
     pub(crate) fn send_after_sync(&mut self, batch: u64, to: NodeRef, message: Message) {
         // The route is looked up even if the message is dropped below, because that may queue a greeting.
         let Some(to) = self.route(to, &message) else { return };
-        // The disk has stalled and many messages wait for it already, so this one is dropped. The receiver asks again, as after
-        // any loss.
+        // The disk has stalled and many messages wait for it already, so this one is dropped. The receiver
+        // asks again, as after any loss.
         if self.is_disk_backlogged() {
             return;
         }
         let effect = Effect::Send { to, message, trace: None };
-        // The journal holds the message until the batch is synced. It goes to `effects` instead if there is nothing to wait for,
-        // or if a `barrier` holds back all of `effects` anyway, among which the message has to keep its place.
+        // The journal holds the message until the batch is synced. It goes to `effects` instead if there is
+        // nothing to wait for, or if a `barrier` holds back all of `effects` anyway, among which the message
+        // has to keep its place.
         if let Some(journal) = &mut self.journal
             && !journal.next.has_barrier
             && let Some(held) = journal.held_for(batch)
@@ -315,23 +320,24 @@ impl Context {
 
     /// The part of `route` for a ring with durable members.
     fn route_in_durable_ring(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
-        // A node becomes known through greetings, and through the messages that are valid between different rings. These
-        // therefore cannot wait for a greeting.
+        // A node becomes known through greetings, and through the messages that are valid between different
+        // rings. These therefore cannot wait for a greeting.
         if message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
             return Some(to);
         }
         if to.id.is_durable()
             && let Some(member) = self.members.get(to.id)
         {
-            // An *absent* member is a durable one that is declared dead. Leaders keep retrying their log messages to it, possibly
-            // for days, so those are dropped.
+            // An *absent* member is a durable one that is declared dead. Leaders keep retrying their log
+            // messages to it, possibly for days, so those are dropped.
             if member.is_absent() && matches!(message, Message::Log { .. }) {
                 return None;
             }
             // It may have restarted at another address.
             to = member.info.node;
         }
-        // The message is dropped and a greeting is queued instead. The sender's retry gets through after the greeting.
+        // The message is dropped and a greeting is queued instead. The sender's retry gets through after the
+        // greeting.
         if self.is_ungreeted(to.id) {
             if self.peers.to_greet.last() != Some(&to) {
                 self.peers.to_greet.push(to);
@@ -365,8 +371,8 @@ impl Context {
         self.last_id
     }
 
-    /// Whether the process that opened a client session with this nonce will not use it again, because it is dead or has
-    /// restarted.
+    /// Whether the process that opened a client session with this nonce will not use it again, because it is
+    /// dead or has restarted.
     pub(crate) fn is_session_abandoned(&self, gateway: NodeId, nonce: u64) -> bool {
         if self.member(gateway).is_gone() {
             return true;
@@ -374,12 +380,13 @@ impl Context {
         let incarnation = match self.members.get(gateway) {
             Some(m) => m.info.incarnation,
             None if gateway == self.me.id => self.members.me().incarnation,
-            // The gateway is unknown. In a durable ring, a session can outlive its gateway's entry, because a restart
-            // forgets the memory-only nodes that were gone by then. A live gateway would have been heard of within `GONE_AFTER`.
+            // The gateway is unknown. In a durable ring, a session can outlive its gateway's entry, because a
+            // restart forgets the memory-only nodes that were gone by then. A live gateway would have been
+            // heard of within `GONE_AFTER`.
             None => return self.placement.has_durable() && self.uptime() >= GONE_AFTER,
         };
-        // A durable node keeps its id through a restart. The nonce and the gossiped incarnation both have the boot's number in
-        // their high bits (see `begin_boot`).
+        // A durable node keeps its id through a restart. The nonce and the gossiped incarnation both have the
+        // boot's number in their high bits (see `begin_boot`).
         let (opening_boot, current_boot) = (nonce >> BOOT_SHIFT, incarnation >> BOOT_SHIFT);
         gateway.is_durable() && opening_boot < current_boot
     }

@@ -31,7 +31,8 @@ use opening::Openings;
 use participant::{CutParticipant, CutPurpose};
 use ring::{NodeRef, Time};
 
-/// After a hold, the next cut waits this many times as long, so that writes are held back for at most 5 % of the time.
+/// After a hold, the next cut waits this many times as long, so that writes are held back for at most 5 % of
+/// the time.
 const PAUSE_FACTOR: u32 = 19;
 /// The shortest pause, which bounds the work of cuts.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -49,8 +50,8 @@ fn ring_members(ctx: &Context) -> Vec<NodeRef> {
 /// A completed cut for a link that was requested at this node.
 #[derive(Debug)]
 pub(crate) struct OpenedLink {
-    /// The client's request, with the position of the earlier backup that an incremental one continues. It is `None` if the
-    /// request has already been answered.
+    /// The client's request, with the position of the earlier backup that an incremental one continues. It is
+    /// `None` if the request has already been answered.
     pub(crate) request: Option<(RequestId, Option<ChainPosition>)>,
     pub(crate) cut: ChainCut,
 }
@@ -91,8 +92,8 @@ impl Cuts {
         let Cuts { openings, coordinator, participant } = self;
         match message {
             CutMessage::Open(reader, terms) => {
-                // Each user may keep only a share of the cuts open. The coordinator leads a partition, so it takes part in
-                // every cut, and its own participant knows how many the user has.
+                // Each user may keep only a share of the cuts open. The coordinator leads a partition, so it
+                // takes part in every cut, and its own participant knows how many the user has.
                 let has_share = terms.user.is_none_or(|user| participant.has_share_left(ctx, user));
                 coordinator.on_open(ctx, from, reader, terms, has_share)
             }

@@ -18,9 +18,11 @@ use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;
 use store::defragment::Heap;
 
-/// A state machine that consumes inputs and emits effects. [`DhtNode`] is the real one, and tests substitute others.
+/// A state machine that consumes inputs and emits effects. [`DhtNode`] is the real one, and tests substitute
+/// others.
 ///
-/// Only the query [`Core::ring_level`] has a default. No input has one, so that a wrapper cannot drop it by omission.
+/// Only the query [`Core::ring_level`] has a default. No input has one, so that a wrapper cannot drop it by
+/// omission.
 pub trait Core {
     /// How many operations of clients may be in flight, and how long each may take.
     fn operation_limits(&self) -> (usize, Duration);
@@ -28,8 +30,8 @@ pub trait Core {
     /// Loads what the next few messages need into the CPU's cache. It has no effect except on speed.
     fn prefetch(&self, messages: &[Message]);
 
-    /// Whether a long job that runs in small steps has its next step due now. The driver must then call `handle_timeout`
-    /// without rounding its timer up to the next millisecond.
+    /// Whether a long job that runs in small steps has its next step due now. The driver must then call
+    /// `handle_timeout` without rounding its timer up to the next millisecond.
     fn needs_exact_timeout(&self) -> bool;
 
     /// Handles a request from a client or from the process itself.
@@ -95,8 +97,8 @@ pub trait Core {
     /// Whether the core accepts this message from a member of `ring`. A *ring* is a cluster.
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool;
 
-    /// The ring's *feature level*, which says what all members support, or `None` until the core has joined a ring. The driver
-    /// needs it to decide whether peers have to authenticate with a token.
+    /// The ring's *feature level*, which says what all members support, or `None` until the core has joined a
+    /// ring. The driver needs it to decide whether peers have to authenticate with a token.
     fn ring_level(&self) -> Option<Level> {
         None
     }
@@ -127,7 +129,8 @@ pub trait Core {
     /// Frees the room that queues and tables have kept from a burst of requests.
     fn shrink_queues(&mut self) {}
 
-    /// Sets how long the next request has waited before it reached the core. That time counts against its deadline.
+    /// Sets how long the next request has waited before it reached the core. That time counts against its
+    /// deadline.
     fn set_waited(&mut self, waited: Duration);
 }
 
@@ -138,8 +141,8 @@ impl Core for DhtNode {
 
     fn ring_level(&self) -> Option<Level> {
         match self.ctx.phase {
-            // A node on `Probation` has founded a ring, but may still be called back into its former one. A `Held` node is a
-            // member that waits for the ring's level to be raised.
+            // A node on `Probation` has founded a ring, but may still be called back into its former one. A
+            // `Held` node is a member that waits for the ring's level to be raised.
             Phase::Idle | Phase::Joining | Phase::Probation => None,
             Phase::Held | Phase::Member | Phase::Leaving | Phase::Left => Some(self.ctx.peers.feature_level),
         }
@@ -150,7 +153,8 @@ impl Core for DhtNode {
     }
 
     fn needs_exact_timeout(&self) -> bool {
-        // `finds` are the queries that filter by value. `cuts` fix the state of all partitions for backups and snapshots.
+        // `finds` are the queries that filter by value. `cuts` fix the state of all partitions for backups
+        // and snapshots.
         self.finds.ready_at(&self.ctx, &self.replicas) == Some(self.ctx.now)
             || self.cuts.next_timeout(&self.ctx, &self.replicas) == Some(self.ctx.now)
     }

@@ -42,7 +42,8 @@ const GROWTH_PER_BASE_MIN: usize = 4;
 /// The approximate size of a row in a shared log's table.
 const TABLE_ROW_BYTES: usize = 12;
 
-/// The parts of the node's state that change without setting `Journal::has_node_changed`, so they are compared instead.
+/// The parts of the node's state that change without setting `Journal::has_node_changed`, so they are
+/// compared instead.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct NodeInputs {
     placement_version: u64,
@@ -66,11 +67,11 @@ pub(crate) struct WalWriter {
     retain_from: u64,
     /// The start of the oldest snapshot that was being received when the last batch was issued.
     incoming: Option<WalPosition>,
-    /// The last batch for which the replicas' changes were collected. Checkpoints after it are current, so writing them again
-    /// would free nothing.
+    /// The last batch for which the replicas' changes were collected. Checkpoints after it are current, so
+    /// writing them again would free nothing.
     last_change: u64,
-    /// The last batch that really had records of replicas, unlike one with only the node's state or checkpoints. Peers remember
-    /// this number, to detect a node that restarts from an old copy of its disk.
+    /// The last batch that really had records of replicas, unlike one with only the node's state or
+    /// checkpoints. Peers remember this number, to detect a node that restarts from an old copy of its disk.
     last_vote: u64,
     /// The batches before this one are in or before a damaged file, and have to become obsolete.
     intact_from: u64,
@@ -86,7 +87,8 @@ impl WalWriter {
         WalWriter { node, retain_from, last_change: last, ..WalWriter::default() }
     }
 
-    /// After damage was found in the batches up to `last_batch`, makes the following batches store their contents again.
+    /// After damage was found in the batches up to `last_batch`, makes the following batches store their
+    /// contents again.
     pub(crate) fn rewrite(&mut self, last_batch: u64) {
         self.intact_from = self.intact_from.max(last_batch.saturating_add(1));
     }
@@ -97,8 +99,8 @@ impl WalWriter {
             || self.node_inputs != NodeInputs::of(ctx)
     }
 
-    /// The next batch, if one is due. The caller ensures that none is in flight. `node` is the node's state if it has changed,
-    /// and `incoming` the start of the oldest snapshot that is being received.
+    /// The next batch, if one is due. The caller ensures that none is in flight. `node` is the node's state
+    /// if it has changed, and `incoming` the start of the oldest snapshot that is being received.
     ///
     /// The batch gets the changes of replicas first, then checkpoints, and last the node's state.
     pub(crate) fn poll(
@@ -111,8 +113,8 @@ impl WalWriter {
         let journal = ctx.journal.as_mut()?;
         // From here on, the check for free space counts the collected bytes as in flight.
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
-        // A disk is exhausted when only its preallocated space is left. The node's state is then written only for a barrier, or
-        // if its `essentials` have changed.
+        // A disk is exhausted when only its preallocated space is left. The node's state is then written only
+        // for a barrier, or if its `essentials` have changed.
         let saves_space = ctx.disk.is_exhausted() && !journal.next.has_barrier;
         if saves_space && node.as_ref().is_some_and(|node| essentials(node) == essentials(&self.node)) {
             node = None;
@@ -122,11 +124,12 @@ impl WalWriter {
         self.add_replica_changes(journal, replicas, node.is_some());
         let has_changes = !journal.records.is_empty() || node.is_some();
         let records_before_checkpoints = journal.records.len();
-        // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no checkpoint
-        // meanwhile, because the release that wrote its directory may be unable to read one.
+        // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no
+        // checkpoint meanwhile, because the release that wrote its directory may be unable to read one.
         if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
-            // If the WAL has grown too long, this writes new checkpoints for the replicas with the oldest pins, which moves
-            // those pins forward. The more data the batch has, the more it writes, so that checkpoints outpace the writes.
+            // If the WAL has grown too long, this writes new checkpoints for the replicas with the oldest
+            // pins, which moves those pins forward. The more data the batch has, the more it writes, so that
+            // checkpoints outpace the writes.
             if let Some(intact_from) = self.add_base(ctx, replicas, has_changes) {
                 let written_bytes = ctx.journal.as_ref()?.records.iter().map(record_bytes).sum();
                 let count = |ctx: &Context| ctx.journal.as_ref().map_or(0, |journal| journal.records.len());
@@ -137,8 +140,8 @@ impl WalWriter {
         }
         let journal = ctx.journal.as_mut()?;
         let retain_from = self.first_needed_batch(journal, incoming);
-        // Old files are deleted only when a batch carries a higher `retain_from`. So even an idle node writes an empty batch to
-        // get rid of a damaged file, or of what an aborted snapshot transfer has pinned.
+        // Old files are deleted only when a batch carries a higher `retain_from`. So even an idle node writes
+        // an empty batch to get rid of a damaged file, or of what an aborted snapshot transfer has pinned.
         let retains_damaged_file = self.retain_from < self.intact_from;
         let frees_damaged_file = retains_damaged_file && retain_from > self.retain_from;
         let has_incoming_pin_moved = self.incoming != incoming;
@@ -150,8 +153,8 @@ impl WalWriter {
         if !is_due {
             return None;
         }
-        // If checkpoints were added above, the batch takes the lazy replicas along too, as in `add_replica_changes`.
-        // `write_updates` adds their records.
+        // If checkpoints were added above, the batch takes the lazy replicas along too, as in
+        // `add_replica_changes`. `write_updates` adds their records.
         journal.is_lazy_due = journal.records.len() > records_before_checkpoints;
         replicas.write_updates(journal);
         self.retain_from = retain_from;
@@ -159,8 +162,8 @@ impl WalWriter {
         self.issue(ctx)
     }
 
-    /// Writes the shared logs again if their last base is old or damaged. Returns the first batch in which a replica's checkpoint
-    /// depends on no damaged part of the WAL, or `None` if there is none yet.
+    /// Writes the shared logs again if their last base is old or damaged. Returns the first batch in which a
+    /// replica's checkpoint depends on no damaged part of the WAL, or `None` if there is none yet.
     fn add_base(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_changes: bool) -> Option<u64> {
         let journal = ctx.journal.as_mut()?;
         let (Some(first), Some(last)) = (journal.bases.front().copied(), journal.bases.back().copied())
@@ -196,18 +199,20 @@ impl WalWriter {
         }
     }
 
-    /// The first batch that is still needed once the next one is synced: that of the oldest pin, or without any pin the next
-    /// batch itself. It never moves back.
+    /// The first batch that is still needed once the next one is synced: that of the oldest pin, or without
+    /// any pin the next batch itself. It never moves back.
     fn first_needed_batch(&self, journal: &mut Journal, incoming: Option<WalPosition>) -> u64 {
         let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
         let first_pinned_batch = pins.map(|pin| pin.batch).fold(journal.head.batch, u64::min);
         journal.keep_from(first_pinned_batch).max(self.retain_from)
     }
 
-    /// Adds the node's state to the batch: `node` if it has changed, or else the last one if that has to be repeated.
+    /// Adds the node's state to the batch: `node` if it has changed, or else the last one if that has to be
+    /// repeated.
     fn add_node_record(&mut self, ctx: &mut Context, mut node: Option<NodeRecord>) {
         let Some(journal) = &mut ctx.journal else { return };
-        // Invariant 2: the batch with the node's state is about to become obsolete, so this one repeats that state.
+        // Invariant 2: the batch with the node's state is about to become obsolete, so this one repeats that
+        // state.
         if node.is_none() && self.node_batch < self.retain_from {
             node = Some(self.node.clone());
         }
@@ -223,21 +228,21 @@ impl WalWriter {
     fn skip_node_record(&mut self, ctx: &mut Context) {
         let Some(journal) = &mut ctx.journal else { return };
         journal.has_node_changed = false;
-        // The node's record would have taken the lazy replicas along. They are written even without it, because a replica that
-        // restarts without its decided index may need a snapshot.
+        // The node's record would have taken the lazy replicas along. They are written even without it,
+        // because a replica that restarts without its decided index may need a snapshot.
         journal.is_lazy_due |= !journal.lazy.is_empty();
         self.node_inputs = NodeInputs::of(ctx);
     }
 
-    /// The last batch of a node that has stopped for good, unless that was issued already. Its replicas are no
-    /// longer in memory, so their unwritten state is dropped, together with the votes that depend on it.
+    /// The last batch of a node that has stopped for good, unless that was issued already. Its replicas are
+    /// no longer in memory, so their unwritten state is dropped, together with the votes that depend on it.
     pub(crate) fn close(&self, ctx: &mut Context) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
         if core::mem::replace(&mut journal.is_closed, true) {
             return None;
         }
-        // The last state, with why the node has stopped (it has left, or its disk is an outdated copy), its starts, and the
-        // nodes that were removed from the ring.
+        // The last state, with why the node has stopped (it has left, or its disk is an outdated copy), its
+        // starts, and the nodes that were removed from the ring.
         let node = NodeRecord {
             has_left: ctx.boots.has_left,
             is_outdated: ctx.boots.is_outdated,
@@ -276,9 +281,10 @@ impl WalWriter {
         journal.head.position = end_position;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
-            // The node has one *mark* for each of its starts, and the last one says how far the WAL has come since this start.
-            // Each peer writes a batch to store the mark that the node reports. If such batches moved their writer's mark too,
-            // two nodes would keep each other writing forever. So the mark follows `last_vote`.
+            // The node has one *mark* for each of its starts, and the last one says how far the WAL has come
+            // since this start. Each peer writes a batch to store the mark that the node reports. If such
+            // batches moved their writer's mark too, two nodes would keep each other writing forever. So the
+            // mark follows `last_vote`.
             mark.batch = self.last_vote;
         }
         // Each replica in the batch learns how far its log is durable now.
@@ -288,8 +294,8 @@ impl WalWriter {
     }
 }
 
-/// A node's state without the batch numbers in its own and its peers' marks, and without the members' load figures. Those
-/// change often, and are not worth the last space on a disk.
+/// A node's state without the batch numbers in its own and its peers' marks, and without the members' load
+/// figures. Those change often, and are not worth the last space on a disk.
 fn essentials(node: &NodeRecord) -> NodeRecord {
     let mut node = node.clone();
     if let Some(mark) = node.boots.last_mut() {
@@ -322,7 +328,8 @@ pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
     ctx.journal.as_mut()?.released.pop_front().or_else(|| ctx.effects.pop_front())
 }
 
-/// Drops the votes of a node that has stopped for good. If a barrier is pending, makes all new effects wait for its batch.
+/// Drops the votes of a node that has stopped for good. If a barrier is pending, makes all new effects wait
+/// for its batch.
 #[cold]
 fn withhold_effects(ctx: &mut Context) {
     let (is_stalled, is_backlogged) = (ctx.is_disk_stalled(), ctx.is_disk_backlogged());
@@ -345,8 +352,8 @@ fn withhold_effects(ctx: &mut Context) {
     }
 }
 
-/// Whether an effect only reports a status, a failure or a possibly stale value, and so promises nothing that a crash could
-/// undo. It need not wait for a disk that may never answer.
+/// Whether an effect only reports a status, a failure or a possibly stale value, and so promises nothing that
+/// a crash could undo. It need not wait for a disk that may never answer.
 fn is_report(effect: &Effect) -> bool {
     matches!(
         effect,
@@ -364,8 +371,8 @@ fn is_report(effect: &Effect) -> bool {
     )
 }
 
-/// Whether an effect is a message that may vouch for a replica's state: any Paxos message, or the acknowledgement of a
-/// snapshot.
+/// Whether an effect is a message that may vouch for a replica's state: any Paxos message, or the
+/// acknowledgement of a snapshot.
 fn is_vote(effect: &Effect) -> bool {
     matches!(effect, Effect::Send { message: Message::Log { .. } | Message::SnapshotAck { .. }, .. })
 }

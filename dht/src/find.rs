@@ -91,8 +91,8 @@ impl Finds {
         Some(ready_at)
     }
 
-    /// The work that the next slice may do. A short slice that is late makes up for those that were missed, so that finds keep
-    /// a share of a busy node.
+    /// The work that the next slice may do. A short slice that is late makes up for those that were missed,
+    /// so that finds keep a share of a busy node.
     fn slice_bytes(&self, ctx: &Context) -> usize {
         let parts = if self.has_other_operations(ctx.now) {
             let intervals = ctx.now.since(self.last_slice_at).as_micros() / SHORT_SLICE_INTERVAL.as_micros();
@@ -109,7 +109,8 @@ impl Finds {
         !self.dropped.is_empty()
     }
 
-    /// Replaces the list of indexes that the cluster defines. One that was dropped for lack of memory stays dropped.
+    /// Replaces the list of indexes that the cluster defines. One that was dropped for lack of memory stays
+    /// dropped.
     pub(crate) fn set_definitions(
         &mut self,
         ctx: &Context,
@@ -123,7 +124,8 @@ impl Finds {
         self.update_replicas(ctx, replicas);
     }
 
-    /// Gives indexes to the replicas that have come from a snapshot or a restore, and tries a dropped index again.
+    /// Gives indexes to the replicas that have come from a snapshot or a restore, and tries a dropped index
+    /// again.
     pub(crate) fn maintain(&mut self, ctx: &Context, replicas: &mut Replicas) {
         let room = || replicas.index_bytes_max(ctx).saturating_sub(replicas.index_bytes());
         // Half as much again must fit, so that an index that grows is not dropped again at once.
@@ -140,10 +142,11 @@ impl Finds {
         }
     }
 
-    /// Gives each replica the definitions of its indexes, and notes in `building` which replicas have some to build.
+    /// Gives each replica the definitions of its indexes, and notes in `building` which replicas have some to
+    /// build.
     fn update_replicas(&mut self, ctx: &Context, replicas: &mut Replicas) {
-        // A collection is a named set of keys in one partition, its home, so its index exists only there. An index without a
-        // collection covers the other keys, which are spread over all partitions.
+        // A collection is a named set of keys in one partition, its home, so its index exists only there. An
+        // index without a collection covers the other keys, which are spread over all partitions.
         let homes: Vec<_> =
             self.definitions.iter().map(|d| d.collection.as_ref().map(|name| ctx.partition(name))).collect();
         self.building.clear();

@@ -93,12 +93,13 @@ pub(crate) struct Gateway {
     // The state for each partition.
     /// The client sessions, and the cached leaders.
     sessions: GatewaySessions,
-    /// To save a round trip, the gateway may choose a new session's id itself. Such a *name* has a generation, and partitions
-    /// refuse old generations, so that a late duplicate cannot reopen a closed session. This is the highest generation that any
-    /// partition has reported as too old.
+    /// To save a round trip, the gateway may choose a new session's id itself. Such a *name* has a
+    /// generation, and partitions refuse old generations, so that a late duplicate cannot reopen a closed
+    /// session. This is the highest generation that any partition has reported as too old.
     generation_floor: u64,
-    /// How often this node had refuted a rumour of its own death at the last call of `doubt_sessions_after_outage`. A *doubted*
-    /// session may have been closed by its partition, and is opened again before a transaction relies on it.
+    /// How often this node had refuted a rumour of its own death at the last call of
+    /// `doubt_sessions_after_outage`. A *doubted* session may have been closed by its partition, and is
+    /// opened again before a transaction relies on it.
     deaths_refuted: u64,
     /// The results that the sessions still cache, and when to acknowledge them.
     acks: Acks,
@@ -106,12 +107,13 @@ pub(crate) struct Gateway {
     answers: RecentAnswers,
     /// The transactions' decisions that have yet to be acknowledged.
     decisions: UnackedDecisions,
-    /// Each partition's *window*, which limits the large writes in flight to it, and the queue of those that do not fit.
+    /// Each partition's *window*, which limits the large writes in flight to it, and the queue of those that
+    /// do not fit.
     windows: Windows,
 
     // The timers.
-    /// The timeouts of ordinary attempts, each with its operation's id, in ascending order. Those of completed operations do
-    /// not wake the node.
+    /// The timeouts of ordinary attempts, each with its operation's id, in ascending order. Those of
+    /// completed operations do not wake the node.
     timeouts: VecDeque<(Time, u64)>,
     /// The ends of backoffs, and all other timeouts.
     wakeups: BTreeSet<(Time, u64)>,
@@ -125,7 +127,8 @@ pub(crate) struct Gateway {
 
 /// The low bits of an operation id are its slot in `pending`; the next 32 are the counter `generation`.
 const SLOT_BITS: u32 = 24;
-/// The highest bits count this node's restarts, because a leader may still reply to an operation from before the last one.
+/// The highest bits count this node's restarts, because a leader may still reply to an operation from before
+/// the last one.
 const BOOT_BITS_SHIFT: u32 = 56;
 
 impl Gateway {
@@ -153,7 +156,8 @@ impl Gateway {
         self.pending.iter().flatten().any(is_change)
     }
 
-    /// Frees the room that a burst of operations has left. An id names its slot, so the table shrinks only when it is empty.
+    /// Frees the room that a burst of operations has left. An id names its slot, so the table shrinks only
+    /// when it is empty.
     pub(crate) fn shrink(&mut self) {
         if self.count == 0 {
             (self.pending, self.free) = (Vec::new(), Vec::new());
@@ -216,7 +220,8 @@ impl Gateway {
         let replaced = self.pending[slot_index].replace(pending);
         assert!(replaced.is_none(), "a free slot is empty");
         self.count += 1;
-        // Large writes queue at the gateway, because the leader would reject those beyond its limit on undecided entries.
+        // Large writes queue at the gateway, because the leader would reject those beyond its limit on
+        // undecided entries.
         let mut may_send = true;
         if ctx.config.is_large(size) {
             may_send = self.windows.enter(partition, slot_index, size, ctx.config.undecided_bytes_max);
@@ -248,7 +253,8 @@ impl Gateway {
         op_id
     }
 
-    /// Lets a new large write sleep until `leave_window` wakes it. If its deadline comes first, it ends as overload.
+    /// Lets a new large write sleep until `leave_window` wakes it. If its deadline comes first, it ends as
+    /// overload.
     fn wait_for_window(&mut self, op_id: u64) {
         let Some(pending) = self.get(op_id) else { return };
         let deadline = pending.deadline();
@@ -257,7 +263,8 @@ impl Gateway {
         self.wakeups.insert((deadline, op_id));
     }
 
-    /// Takes a large write that has ended out of its partition's window, and wakes the queued writes that now fit.
+    /// Takes a large write that has ended out of its partition's window, and wakes the queued writes that now
+    /// fit.
     fn leave_window(&mut self, ctx: &Context, partition: PartitionId, slot_index: usize) {
         for next_slot in self.windows.leave(partition, slot_index, ctx.config.undecided_bytes_max) {
             if let Some(next) = &mut self.pending[next_slot] {
@@ -272,17 +279,19 @@ impl Gateway {
         let Some(mut op) = self.partition_op(ctx, op_id) else { return };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(pending) = self.get(op_id) else { return };
-        // A write whose session is not open yet normally travels right behind the entry that opens it, which saves a round trip.
-        // `partition_op` marks such an *early* attempt by setting `early_attempts` to the number that it is about to get.
+        // A write whose session is not open yet normally travels right behind the entry that opens it, which
+        // saves a round trip. `partition_op` marks such an *early* attempt by setting `early_attempts` to the
+        // number that it is about to get.
         let is_early = pending.early_attempts > pending.attempt && !pending.awaits_opening;
         if is_early && is_any_silent(ctx, target, pending.partition) {
             // The partition may have no quorum, and a write that was sent there would end with an unknown
-            // outcome. As long as only the opening was sent, the write is certainly not applied. With the flag set, the
-            // second call sends nothing, and queues the write until its session is open.
+            // outcome. As long as only the opening was sent, the write is certainly not applied. With the
+            // flag set, the second call sends nothing, and queues the write until its session is open.
             pending.awaits_opening = true;
             return self.send_attempt(ctx, op_id);
         }
-        // The repetition of a large write becomes a probe, unless the target has just asked for the write (invariant 4).
+        // The repetition of a large write becomes a probe, unless the target has just asked for the write
+        // (invariant 4).
         let is_probe = pending.replace_with_probe(ctx, target.id, &mut op);
         // A probe is small, so it does not add to the backlog that would hold back the write itself.
         if !is_probe && ctx.is_link_overloaded(target.id, pending.size) {
@@ -295,8 +304,9 @@ impl Gateway {
         pending.sent_at = ctx.now;
         pending.wake_at = (ctx.now + pending.attempt_timeout(ctx)).min(pending.deadline());
         let PendingOperation { partition, attempt, wake_at, trace, .. } = *pending;
-        // The count rises whenever this node votes for a successor of `target`. If it is unchanged, the leader knows that this
-        // node still follows it, which can save a read the round trip that confirms the leadership.
+        // The count rises whenever this node votes for a successor of `target`. If it is unchanged, the
+        // leader knows that this node still follows it, which can save a read the round trip that confirms
+        // the leadership.
         let promise_count = ctx.process.promise_count(target.id);
         let waits_for_locks = waits_for_locks(&pending.operation);
         self.set_attempt_timer(ctx, op_id, wake_at);
@@ -310,8 +320,9 @@ impl Gateway {
     /// Sets the timer at which an attempt counts as unanswered.
     #[inline]
     fn set_attempt_timer(&mut self, ctx: &Context, op_id: u64, wake_at: Time) {
-        // `timeouts` is the better place, because `complete` removes the timers of ended operations from it. But it must stay
-        // in order, so one distant timeout at its end, such as a long poll's, would force all ordinary ones into `wakeups`.
+        // `timeouts` is the better place, because `complete` removes the timers of ended operations from it.
+        // But it must stay in order, so one distant timeout at its end, such as a long poll's, would force
+        // all ordinary ones into `wakeups`.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
         if is_ordinary && self.timeouts.back().is_none_or(|(latest, _)| *latest <= wake_at) {
             self.timeouts.push_back((wake_at, op_id));
@@ -320,8 +331,8 @@ impl Gateway {
         }
     }
 
-    /// Builds what the next attempt of an operation carries, and gives a write its sequence number. Returns `None` if the
-    /// operation has ended, or now waits for its session or for acknowledgements.
+    /// Builds what the next attempt of an operation carries, and gives a write its sequence number. Returns
+    /// `None` if the operation has ended, or now waits for its session or for acknowledgements.
     #[inline]
     fn partition_op(&mut self, ctx: &mut Context, op_id: u64) -> Option<PartitionOp> {
         let pending = self.get(op_id)?;
@@ -390,8 +401,8 @@ impl Gateway {
         })
     }
 
-    /// The node for the next attempt. A retry goes to the cached leader if that is live. Otherwise retries take the target
-    /// members in turn, since each of them should know the leader.
+    /// The node for the next attempt. A retry goes to the cached leader if that is live. Otherwise retries
+    /// take the target members in turn, since each of them should know the leader.
     fn pick_target(&mut self, ctx: &mut Context, op_id: u64) -> Option<NodeRef> {
         let pending = self.get(op_id)?;
         if let GatewayOp::Backup(Some(node), _) = pending.operation {
@@ -404,17 +415,19 @@ impl Gateway {
         if cached.is_some_and(|leader| ctx.member(leader.id).is_live()) {
             return cached;
         }
-        // The hints have led nowhere, or the operation is older than an attempt may take. The member table may then be wrong
-        // about the target members, so `nodes_to_ask` looks for a further node.
+        // The hints have led nowhere, or the operation is older than an attempt may take. The member table
+        // may then be wrong about the target members, so `nodes_to_ask` looks for a further node.
         let is_struggling = distrusts_hints || ctx.now.since(began) >= ctx.config.attempt_timeout;
         let mut candidates = ctx.nodes_to_ask(partition, is_struggling);
         if !is_struggling {
-            // The leader is most likely one of the members that are best suited to lead (the lowest `leader_key`).
+            // The leader is most likely one of the members that are best suited to lead (the lowest
+            // `leader_key`).
             let best = candidates.iter().map(|node| ctx.member(node.id).leader_key()).min();
             candidates.retain(|node| Some(ctx.member(node.id).leader_key()) == best);
         }
         let next = if distrusts_hints {
-            // `on_rejected` sets the flag after every `REDIRECTS_MAX` redirects, and each time the next candidate is asked.
+            // `on_rejected` sets the flag after every `REDIRECTS_MAX` redirects, and each time the next
+            // candidate is asked.
             redirects / REDIRECTS_MAX
         } else {
             candidates.iter().position(|node| node.id == last_target.id).map_or(0, |last| last + 1)
@@ -425,7 +438,8 @@ impl Gateway {
     /// Schedules the next attempt after a pause, which grows with each backoff.
     fn back_off(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(pending) = self.get(op_id) else { return };
-        // After an overload, the pause is at least the time that the partition needs to decide a write of this size.
+        // After an overload, the pause is at least the time that the partition needs to decide a write of
+        // this size.
         let resend_ms =
             if pending.is_overloaded { ring::to_u64(pending.size / OVERLOADED_BYTES_PER_MS) } else { 0 };
         let backoff = BACKOFF.delay(pending.backoffs).max(Duration::from_millis(resend_ms));
@@ -449,8 +463,9 @@ impl Gateway {
         let Some(pending) = self.get(op_id) else { return };
         let partition = pending.partition;
         match result {
-            // A transaction's read may *reserve* its key against younger transactions. For such a read, `Locked` is no refusal.
-            // It says that the leader has queued the read, and will answer it when the older transactions are done.
+            // A transaction's read may *reserve* its key against younger transactions. For such a read,
+            // `Locked` is no refusal. It says that the leader has queued the read, and will answer it when
+            // the older transactions are done.
             AttemptResult::Rejected(Rejection::Locked) if pending.operation.reserves() => {
                 self.sessions.set_leader(partition, Some(from));
                 self.on_queued(ctx, from.id, op_id, attempt);
@@ -479,7 +494,8 @@ impl Gateway {
             }
             AttemptResult::Applied(answer) => {
                 self.sessions.set_leader(partition, Some(from));
-                // This completes the operation, unless the result was truncated and the write can safely run again.
+                // This completes the operation, unless the result was truncated and the write can safely run
+                // again.
                 self.on_applied(ctx, op_id, answer);
             }
             AttemptResult::Read { .. }
@@ -510,7 +526,8 @@ impl Gateway {
         pending.is_overloaded = rejection == Rejection::Overloaded;
         match rejection {
             Rejection::NotLeader(hint) => {
-                // A hint is useless if it names the node that has just refused, or one that has not joined the ring.
+                // A hint is useless if it names the node that has just refused, or one that has not joined
+                // the ring.
                 let hint = hint.filter(|leader| leader.id != from.id && ctx.member(leader.id).has_joined());
                 pending.redirects += usize::from(hint.is_some());
                 pending.distrusts_hints = hint.is_some() && pending.redirects.is_multiple_of(REDIRECTS_MAX);
@@ -525,7 +542,8 @@ impl Gateway {
                     self.back_off(ctx, op_id);
                 }
             }
-            // The leader has answered a probe, and lacks the write. The next attempt carries the write itself (invariant 4).
+            // The leader has answered a probe, and lacks the write. The next attempt carries the write itself
+            // (invariant 4).
             Rejection::NotReceived => {
                 pending.wanted_by = Some(from.id);
                 self.sessions.set_leader(partition, Some(from));
@@ -533,7 +551,8 @@ impl Gateway {
             }
             Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
             Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
-                // This node counts the refusals for lack of memory. If it is the leader, it has counted this one already.
+                // This node counts the refusals for lack of memory. If it is the leader, it has counted this
+                // one already.
                 if rejection == Rejection::Full && from.id != ctx.me.id {
                     ctx.memory.record_refusal(ctx.now);
                 }
@@ -655,9 +674,9 @@ impl Gateway {
         // Only the results `Unavailable` and `Unknown` carry the time that was spent waiting.
         let has_timed_out = !result.waited().is_zero();
         if has_timed_out && matches!(ended.waiter, Waiter::Coordinator(..)) {
-            // A transaction's operation has timed out, so the partition may be unavailable. Later transactions have to open a
-            // doubted session again before they take any lock. They thus wait for this partition without blocking keys in
-            // healthy ones.
+            // A transaction's operation has timed out, so the partition may be unavailable. Later
+            // transactions have to open a doubted session again before they take any lock. They thus wait for
+            // this partition without blocking keys in healthy ones.
             self.sessions.get(SessionKey::ordinary(ended.partition)).doubt();
             self.sessions.get(SessionKey::decisions(ended.partition)).doubt();
         }
@@ -666,7 +685,8 @@ impl Gateway {
         }
     }
 
-    /// Whether an operation awaits the reply of a live node, as opposed to the end of a backoff or an election.
+    /// Whether an operation awaits the reply of a live node, as opposed to the end of a backoff or an
+    /// election.
     pub(crate) fn is_under_way(&mut self, ctx: &Context, op_id: u64) -> bool {
         self.get(op_id).is_some_and(|pending| {
             pending.awaits_reply() && pending.target.is_some_and(|target| ctx.member(target.id).is_live())
@@ -684,8 +704,8 @@ impl Gateway {
         self.end_now(ctx, self.pending.iter().flatten().map(|pending| pending.id).collect());
     }
 
-    /// Ends the commits that only a client's commit id protects from being applied twice, so that no further attempt of them
-    /// is sent. Partitions forget those ids, so such a commit must not arrive late.
+    /// Ends the commits that only a client's commit id protects from being applied twice, so that no further
+    /// attempt of them is sent. Partitions forget those ids, so such a commit must not arrive late.
     pub(crate) fn end_commits_with_ids(&mut self, ctx: &mut Context) {
         let commits = self.pending.iter().flatten().filter(|pending| pending.operation.is_commit_with_id());
         self.end_now(ctx, commits.map(|pending| pending.id).collect());
@@ -700,11 +720,12 @@ impl Gateway {
         }
     }
 
-    /// Marks all sessions for a check before their next use, if others may have considered this node dead. The signs are that
-    /// it has refuted its death, or that a member has returned from a long absence, since this node may have been the absent one.
+    /// Marks all sessions for a check before their next use, if others may have considered this node dead.
+    /// The signs are that it has refuted its death, or that a member has returned from a long absence, since
+    /// this node may have been the absent one.
     ///
-    /// Leaders close the sessions of a node that they consider dead for long. A write in a closed session has an unknown
-    /// outcome if one of its attempts gets no reply, and the check avoids that.
+    /// Leaders close the sessions of a node that they consider dead for long. A write in a closed session has
+    /// an unknown outcome if one of its attempts gets no reply, and the check avoids that.
     pub(crate) fn doubt_sessions_after_outage(&mut self, ctx: &Context, has_member_returned: bool) {
         let refuted = ctx.members.deaths_refuted();
         let has_refuted_death = self.deaths_refuted != refuted;
@@ -714,7 +735,8 @@ impl Gateway {
         }
     }
 
-    /// Takes the leader that the local replica has begun to follow, which saves the next operation a redirect.
+    /// Takes the leader that the local replica has begun to follow, which saves the next operation a
+    /// redirect.
     #[cfg_attr(not(feature = "test-hooks"), expect(unused_variables, reason = "only the hook reads `ctx`"))]
     pub(crate) fn on_partition_changed(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId) {
         #[cfg(feature = "test-hooks")]
@@ -807,10 +829,12 @@ fn operation_timeout(ctx: &Context, operation: &GatewayOp) -> Duration {
     ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout
 }
 
-/// The node for an operation's first attempt: normally the cached leader, or else the target member that is best suited to lead.
+/// The node for an operation's first attempt: normally the cached leader, or else the target member that is
+/// best suited to lead.
 #[inline]
 fn first_target(ctx: &mut Context, partition: PartitionId, mut cached: Option<NodeRef>) -> Option<NodeRef> {
-    // A node is *outranked* if some member is better suited to lead, which means that it has a lower `leader_key`.
+    // A node is *outranked* if some member is better suited to lead, which means that it has a lower
+    // `leader_key`.
     if let Some(leader) = cached {
         let condition = ctx.member(leader.id);
         if !condition.is_live() {
@@ -819,7 +843,8 @@ fn first_target(ctx: &mut Context, partition: PartitionId, mut cached: Option<No
             return cached;
         }
     }
-    // An outranked leader has probably handed over, and would be slow to say so. It is asked only if no target member is better.
+    // An outranked leader has probably handed over, and would be slow to say so. It is asked only if no
+    // target member is better.
     let is_struggling = false;
     let candidates = ctx.nodes_to_ask(partition, is_struggling);
     let best = ctx.presumed_leader(partition, &candidates);
@@ -832,8 +857,8 @@ fn is_any_silent(ctx: &Context, target: NodeRef, partition: PartitionId) -> bool
     is_silent(&target) || ctx.target_members(partition).iter().any(is_silent)
 }
 
-/// Whether the leader should let an operation wait for the transactions that have locked its keys. If not, a read may get the
-/// old value, and the end of a transaction may be deferred.
+/// Whether the leader should let an operation wait for the transactions that have locked its keys. If not, a
+/// read may get the old value, and the end of a transaction may be deferred.
 #[inline]
 fn waits_for_locks(operation: &GatewayOp) -> bool {
     !matches!(

@@ -38,10 +38,11 @@ const RECHECK_DIVISOR: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct HistoryKeeper {
     last_pass: Time,
-    /// Whether the rules have changed or the last pass has started steps, so that the next pass should come soon.
+    /// Whether the rules have changed or the last pass has started steps, so that the next pass should come
+    /// soon.
     has_work: bool,
-    /// When the events of all rules together exceed this size, the next pass comes soon. Below it, no rule can have passed its
-    /// limit by much.
+    /// When the events of all rules together exceed this size, the next pass comes soon. Below it, no rule
+    /// can have passed its limit by much.
     unchecked_bytes_max: usize,
     /// The same for the events and the histories of collections together, if a rule selects collections.
     unchecked_history_bytes_max: Option<usize>,
@@ -70,7 +71,8 @@ impl HistoryKeeper {
         Some((self.last_pass + interval).max(ctx.now))
     }
 
-    /// Runs a pass if one is due: logs the steps that are due, and then trims the rules that take too many bytes.
+    /// Runs a pass if one is due: logs the steps that are due, and then trims the rules that take too many
+    /// bytes.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -86,8 +88,8 @@ impl HistoryKeeper {
         self.next_surveyed = replicas.renew_surveys(ctx, self.next_surveyed, SURVEYED_MAX);
 
         let limits = ctx.history_rules.all.iter().filter_map(|rule| usize::try_from(rule.bytes_max).ok());
-        // By how much the events may grow before the next check: the least room that any rule has left, but not less than a
-        // fraction of its limit.
+        // By how much the events may grow before the next check: the least room that any rule has left, but
+        // not less than a fraction of its limit.
         let mut growth_max = limits.min().unwrap_or(usize::MAX);
         // Each `queues` has the queues of one rule in all replicas of this node.
         for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {

@@ -120,13 +120,16 @@ pub struct DhtNode {
     leaving: Leaving,
     /// Decides when the process may exit after its stop signal.
     stopping: Stopping,
-    /// A *greeting* tells another member this node's release and feature level, and the nodes that were removed.
+    /// A *greeting* tells another member this node's release and feature level, and the nodes that were
+    /// removed.
     greetings: Greetings,
-    /// Keeps this node from serving (`Phase::Held`) while the ring's feature level is too old for this release.
+    /// Keeps this node from serving (`Phase::Held`) while the ring's feature level is too old for this
+    /// release.
     hold: Hold,
     /// Raises the feature level on an operator's command.
     upgrade: Upgrade,
-    /// The pending requests about the *layout*: the number of copies of each partition, and the rule that places them.
+    /// The pending requests about the *layout*: the number of copies of each partition, and the rule that
+    /// places them.
     layout_requests: BTreeMap<RequestId, LayoutStep>,
 
     // Backups, and a durable node's write-ahead log.
@@ -284,13 +287,16 @@ impl DhtNode {
         self.ctx.trace = trace;
     }
 
-    /// Bytes of records, retained log, pending writes and incoming snapshots. [`MemoryUsage`] explains each sum.
+    /// Bytes of records, retained log, pending writes and incoming snapshots. [`MemoryUsage`] explains each
+    /// sum.
     pub fn memory_usage(&self) -> MemoryUsage {
         let history_bytes = self.replicas.reclaimable_bytes();
         MemoryUsage {
-            // The *health room* is set aside so that a full node can still record which registered services are healthy.
+            // The *health room* is set aside so that a full node can still record which registered services
+            // are healthy.
             live_bytes: self.replicas.live_bytes() + self.replicas.health_room_bytes,
-            // The history and retained log, the indexes, and the frozen views that clients' snapshots and backups read.
+            // The history and retained log, the indexes, and the frozen views that clients' snapshots and
+            // backups read.
             reclaimable_bytes: history_bytes
                 + self.replicas.index_bytes()
                 + self.replicas.cut_bytes()
@@ -301,19 +307,20 @@ impl DhtNode {
         }
     }
 
-    /// Bytes of the snapshots in transit, and of what waits at the replicas. The gateway counts its operations itself.
+    /// Bytes of the snapshots in transit, and of what waits at the replicas. The gateway counts its
+    /// operations itself.
     fn replication_buffer_bytes(&self) -> usize {
         self.snapshots.buffered_bytes() + self.snapshot_sender.ahead_bytes() + self.replicas.waiting_bytes()
     }
 
-    /// Whether to accept this message from a sender in `ring`. From outside, only *cross-ring* messages pass, such as a request
-    /// to join.
+    /// Whether to accept this message from a sender in `ring`. From outside, only *cross-ring* messages pass,
+    /// such as a request to join.
     pub fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
         message.is_cross_ring() || (ring.is_some() && ring == self.ctx.ring)
     }
 
-    /// The first step of handling an input. The last is usually `drain_queues`, which delivers what the components have queued
-    /// for each other.
+    /// The first step of handling an input. The last is usually `drain_queues`, which delivers what the
+    /// components have queued for each other.
     fn begin_input(&mut self, now: Time) {
         self.advance_clock(now);
         self.ctx.memory.set_in_flight_bytes(self.replication_buffer_bytes());
@@ -328,8 +335,8 @@ impl DhtNode {
         }
         let passed = now.since(self.ctx.now);
         let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
-        // `credit` is the part of the elapsed time that counts as running. Expiry uses the running time, which leaves out
-        // stalls.
+        // `credit` is the part of the elapsed time that counts as running. Expiry uses the running time,
+        // which leaves out stalls.
         let credit = self.stalls.credit(now, passed, is_late);
         self.ctx.running_time = self.ctx.running_time + credit;
         let stalled = passed.saturating_sub(credit);
@@ -348,7 +355,8 @@ impl DhtNode {
         self.drain_queues();
     }
 
-    /// Handles what the transport reports about the link to a peer. If the link has gained room, the next flush fills it.
+    /// Handles what the transport reports about the link to a peer. If the link has gained room, the next
+    /// flush fills it.
     pub fn handle_link(&mut self, now: Time, peer: NodeRef, event: LinkEvent) {
         self.begin_input(now);
         self.ctx.on_link_event(peer.id, event);
@@ -377,7 +385,8 @@ impl DhtNode {
                 self.ctx.members.record_contact(self.ctx.now, from.id);
             }
             self.death_proofs.on_contact(from.id);
-            // A held node waits for its ring's feature level to be raised, and takes no part in its partitions until then.
+            // A held node waits for its ring's feature level to be raised, and takes no part in its
+            // partitions until then.
             if self.ctx.phase == Phase::Held && !hold::admits(&message) {
                 return;
             }
@@ -385,7 +394,8 @@ impl DhtNode {
         self.dispatch(from, message);
     }
 
-    /// Whether a message from this ring is to be dropped, because its sender is no longer a member or has yet to be verified.
+    /// Whether a message from this ring is to be dropped, because its sender is no longer a member or has yet
+    /// to be verified.
     fn should_drop(&self, from: NodeRef, message: &Message) -> bool {
         let ctx = &self.ctx;
         // A *retired* node was removed, or has left for good.
@@ -393,13 +403,16 @@ impl DhtNode {
             return true;
         }
         // An exchange of greetings resolves each of these doubts, so greetings still pass:
-        // 1. This node is durable, and the sender has yet to confirm that this node's data is current (`is_ungreeted`).
-        // 2. The sender is durable and at an unexpected address, so it may be a second process with its id (`is_displaced`).
+        // 1. This node is durable, and the sender has yet to confirm that this node's data is current
+        //    (`is_ungreeted`).
+        // 2. The sender is durable and at an unexpected address, so it may be a second process with its id
+        //    (`is_displaced`).
         let needs_greeting = ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from);
         needs_greeting && !matches!(message, Message::Greeting(_))
     }
 
-    /// Greets the sender of a dropped message, which tells it that it is retired or starts to resolve the doubt.
+    /// Greets the sender of a dropped message, which tells it that it is retired or starts to resolve the
+    /// doubt.
     fn on_dropped_message(&mut self, from: NodeRef, message: &Message) {
         if self.ctx.phase != Phase::Left {
             greetings::greet_unless_recent(&mut self.ctx, from);
@@ -429,7 +442,8 @@ impl DhtNode {
     fn route_request(&mut self, id: RequestId, request: Request) {
         let ctx = &mut self.ctx;
         match request {
-            // From the server process, about joining. The *seeds* are the addresses at which it looks for a ring.
+            // From the server process, about joining. The *seeds* are the addresses at which it looks for a
+            // ring.
             Request::Start { seeds, skip_probation, replication_factor } => {
                 ctx.reply(id, Reply::Ok);
                 self.joining.start(ctx, &mut self.replicas, seeds, skip_probation, replication_factor);
@@ -520,8 +534,8 @@ impl DhtNode {
         }
     }
 
-    /// Ends a split brain: discards this node's ring, which the operator has `named`, in favour of another ring with data. Without
-    /// a name it is a dry run.
+    /// Ends a split brain: discards this node's ring, which the operator has `named`, in favour of another
+    /// ring with data. Without a name it is a dry run.
     fn dissolve(&mut self, id: RequestId, named: Option<RingId>) {
         let key_copies = self.member_views().iter().map(|m| m.info.keys).sum();
         let other_ring = self.joining.foreign_ring(&self.ctx);
@@ -534,7 +548,8 @@ impl DhtNode {
     /// Handles the transport's hint that the connection to `peer` broke or could not be established.
     pub fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         self.begin_input(now);
-        // A durable member can restart at another address. A failure to reach its former address says nothing about it.
+        // A durable member can restart at another address. A failure to reach its former address says nothing
+        // about it.
         let is_current_address = self.ctx.members.get(peer.id).is_none_or(|m| m.info.node.addr == peer.addr);
         if is_current_address {
             self.ctx.members.connection_lost(self.ctx.now, peer.id);
@@ -542,7 +557,8 @@ impl DhtNode {
         self.drain_queues();
     }
 
-    /// Handles the transport's report on what it has found at an address, such as no process or a node of another ring.
+    /// Handles the transport's report on what it has found at an address, such as no process or a node of
+    /// another ring.
     pub fn handle_address(&mut self, now: Time, addr: SocketAddr, report: AddressReport) {
         self.begin_input(now);
         self.joining.on_address(&mut self.ctx, addr, report);
@@ -555,8 +571,9 @@ impl DhtNode {
 
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
-        // The monitor measures how late timers fire, and a node that is often late may give up its leaderships. Nothing is
-        // measured while snapshots are sent, which delays any node. Otherwise all nodes that feed a new member would step down.
+        // The monitor measures how late timers fire, and a node that is often late may give up its
+        // leaderships. Nothing is measured while snapshots are sent, which delays any node. Otherwise all
+        // nodes that feed a new member would step down.
         if self.snapshot_sender.count() == 0
             && let Some(due) = self.next_timeout()
         {
@@ -587,7 +604,8 @@ impl DhtNode {
         self.pop_effect()
     }
 
-    /// Sends what a batch of inputs has accumulated (invariant 2). Inlined, it would add to the cost of polling each effect.
+    /// Sends what a batch of inputs has accumulated (invariant 2). Inlined, it would add to the cost of
+    /// polling each effect.
     #[inline(never)]
     fn flush(&mut self) {
         self.needs_flush = false;
@@ -628,7 +646,8 @@ impl DhtNode {
         self.timers().map(|(_, at)| at).min()
     }
 
-    /// Whether work that one component has queued for another is left over, as when `drain_queues` has used up its budget.
+    /// Whether work that one component has queued for another is left over, as when `drain_queues` has used
+    /// up its budget.
     fn has_leftover_work(&self) -> bool {
         !self.ctx.loopback.is_empty()
             || !self.ctx.local_results.is_empty()
@@ -690,8 +709,8 @@ impl DhtNode {
         self.tx.poll_report()
     }
 
-    /// The failure for client operations while this node is not serving. Most requests check `admission_failure`, which also
-    /// limits the number of pending operations.
+    /// The failure for client operations while this node is not serving. Most requests check
+    /// `admission_failure`, which also limits the number of pending operations.
     fn not_ready(&self) -> Option<Failure> {
         // A leaving node that has handed everything over already sends its clients to other nodes.
         let phase = if self.leaving.is_drained(&self.ctx) { Phase::Left } else { self.ctx.phase };
@@ -709,10 +728,12 @@ impl DhtNode {
         self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
     }
 
-    /// Starts to read a *point*: the current position in the log of the partition that will decide a client's commit.
+    /// Starts to read a *point*: the current position in the log of the partition that will decide a client's
+    /// commit.
     ///
-    /// That partition recognises a repeated commit by its id, but forgets old ids. A commit with the point 500 can only be
-    /// recorded after 500. So if only the ids up to 400 are forgotten, a missing id proves that the commit is new.
+    /// That partition recognises a repeated commit by its id, but forgets old ids. A commit with the point
+    /// 500 can only be recorded after 500. So if only the ids up to 400 are forgotten, a missing id proves
+    /// that the commit is new.
     fn begin_point(&mut self, id: RequestId, request: PointRequest) {
         if let Some(failure) = self.admission_failure().or_else(|| points::check(&self.ctx, &request)) {
             return self.ctx.reply(id, Reply::Failed(failure));
@@ -725,7 +746,8 @@ impl DhtNode {
         self.gateway.allow_wait(op_id, pace);
     }
 
-    /// Starts a write to a collection. Most edits are transactions (`Txn`) in the style of etcd, within that one collection.
+    /// Starts a write to a collection. Most edits are transactions (`Txn`) in the style of etcd, within that
+    /// one collection.
     fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {
         if let Some(txn) = edit.txn_mut() {
             // Its updates get this node's limit on values, and the newest form that the feature level allows.
@@ -742,7 +764,8 @@ impl DhtNode {
         if let Some(txn) = edit.txn_mut()
             && txn.is_read_only()
         {
-            // A transaction that only reads needs no log entry. `Waiter::ReadOnlyEdit` still gives it the reply of an edit.
+            // A transaction that only reads needs no log entry. `Waiter::ReadOnlyEdit` still gives it the
+            // reply of an edit.
             let query = Query::Txn(Box::new(core::mem::take(txn)));
             return self.begin_operation(id, invalid, partition, GatewayOp::Query(collection, query));
         }
@@ -758,7 +781,8 @@ impl DhtNode {
         let invalid = limits::check(&ctx.config, &key, Some(&change))
             .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
         let partition = ctx.partition(&key);
-        // The limit travels in the log entry, because replicas with different settings must agree on the result.
+        // The limit travels in the log entry, because replicas with different settings must agree on the
+        // result.
         let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
         self.begin_operation(
             id,
@@ -784,9 +808,9 @@ impl DhtNode {
         let invalid = limits::check_query(&self.ctx, &collection, &query);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
-        // In a *follower read*, the leader sends a checksum, and the local replica supplies the keys. A replica refuses
-        // that during a restore. The ring's internal collection of users and definitions has to stay readable even then, so it
-        // is always read at the leader.
+        // In a *follower read*, the leader sends a checksum, and the local replica supplies the keys. A
+        // replica refuses that during a restore. The ring's internal collection of users and definitions has
+        // to stay readable even then, so it is always read at the leader.
         let is_follower_read = !collection.is_ring_collection()
             && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&self.ctx, &query));
         let operation = if is_follower_read {
@@ -801,7 +825,8 @@ impl DhtNode {
         if let StaleTarget::Page(name, range, _) = &target {
             self.rates.count_range(name, range);
         }
-        // Not `admission_failure`: a gateway that is full of operations which wait for a quorum can still serve a stale read.
+        // Not `admission_failure`: a gateway that is full of operations which wait for a quorum can still
+        // serve a stale read.
         if let Some(failure) = self.not_ready() {
             return self.ctx.reply(id, Reply::Failed(failure));
         }
@@ -870,7 +895,8 @@ impl DhtNode {
         self.sweeps.begin(&mut self.ctx, caller, scan, |id| self.gateway.cached_leader(id));
     }
 
-    /// Starts a request about a client's snapshot (a cut), which is unrelated to the snapshots that move replicas.
+    /// Starts a request about a client's snapshot (a cut), which is unrelated to the snapshots that move
+    /// replicas.
     fn begin_snapshot_step(&mut self, id: RequestId, request: ClientSnapshotRequest) {
         match self.not_ready() {
             None => self.cuts.on_request(&mut self.ctx, id, request),
@@ -889,7 +915,8 @@ impl DhtNode {
             {
                 (*partition, None)
             }
-            // There is no such partition. The caller has got its number from a ring that this node has since left.
+            // There is no such partition. The caller has got its number from a ring that this node has since
+            // left.
             HistoryRead::Summary(partition) | HistoryRead::End(partition) => {
                 (*partition, Some(Failure::NotReady { phase: ctx.phase }))
             }
@@ -929,7 +956,8 @@ impl DhtNode {
         if self.gateway.count() >= self.ctx.config.operations_max { Some(Failure::Busy) } else { None }
     }
 
-    /// Starts a client's operation, unless it has to be rejected immediately. `invalid` is the limit that it violates, if any.
+    /// Starts a client's operation, unless it has to be rejected immediately. `invalid` is the limit that it
+    /// violates, if any.
     fn begin_operation(
         &mut self,
         id: RequestId,

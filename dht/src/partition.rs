@@ -103,11 +103,13 @@ pub(crate) struct AttemptCaller {
     pub(crate) node: NodeRef,
     pub(crate) operation: u64,
     pub(crate) attempt: u32,
-    /// Whether the attempt waits if a transaction has locked its key. If not, a write is rejected, and a read may get the old
-    /// value. The entry that releases a transaction's locks may then be deferred, to be sent with the next one (`finishes`).
+    /// Whether the attempt waits if a transaction has locked its key. If not, a write is rejected, and a read
+    /// may get the old value. The entry that releases a transaction's locks may then be deferred, to be sent
+    /// with the next one (`finishes`).
     pub(crate) waits_for_locks: bool,
-    /// The caller's promise count for this node when it sent the attempt. The count rises whenever the caller promises a ballot
-    /// that supersedes one of this node's, so an unchanged count shows that the caller still follows this leader.
+    /// The caller's promise count for this node when it sent the attempt. The count rises whenever the caller
+    /// promises a ballot that supersedes one of this node's, so an unchanged count shows that the caller
+    /// still follows this leader.
     pub(crate) promise_count: u64,
     /// Whether the attempt is traced. A traced attempt always gets a reply.
     pub(crate) is_traced: bool,
@@ -116,7 +118,8 @@ pub(crate) struct AttemptCaller {
 }
 
 impl AttemptCaller {
-    /// The caller of a request that the leader makes for itself. No operation has its id, so a reply is dropped.
+    /// The caller of a request that the leader makes for itself. No operation has its id, so a reply is
+    /// dropped.
     fn internal(me: NodeRef) -> AttemptCaller {
         AttemptCaller {
             node: me,
@@ -148,7 +151,8 @@ impl AttemptCaller {
                 | AttemptResult::History(_)
         );
         let mut reply = Message::AttemptReply { operation, attempt, result: outcome };
-        // A read has no effect, so a small rejection can replace its result when the link to the caller is overloaded.
+        // A read has no effect, so a small rejection can replace its result when the link to the caller is
+        // overloaded.
         if is_read
             && ctx.is_link_full(self.node.id)
             && ctx.is_link_overloaded(self.node.id, size_estimate(&reply))
@@ -163,8 +167,8 @@ impl AttemptCaller {
     }
 }
 
-/// The limit on the *change log*, which names the recently changed keys for watchers, while the WAL is replayed at a start.
-/// Nothing else trims it then.
+/// The limit on the *change log*, which names the recently changed keys for watchers, while the WAL is
+/// replayed at a start. Nothing else trims it then.
 const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 
 /// Stands for the number of a WAL batch that is not built yet.
@@ -178,7 +182,8 @@ enum ProposalKey {
     /// The opening of a client session: the gateway, and the nonce of its request.
     OpenSession(NodeId, u64),
     FinishTx(TxId),
-    /// Any entry that configures or trims the history of changes. They share a key, so only one is undecided at a time.
+    /// Any entry that configures or trims the history of changes. They share a key, so only one is undecided
+    /// at a time.
     History,
 }
 
@@ -252,7 +257,8 @@ struct PendingRequests {
     /// Whether `txn::forgetting` has a timer for the commit ids.
     has_id_timer: bool,
 
-    // Long reads: watches that wait for a change, then watches and filter queries (*finds*) that are answered in several steps.
+    // Long reads: watches that wait for a change, then watches and filter queries (*finds*) that are answered
+    // in several steps.
     watches: Vec<ParkedWatch>,
     large_watches: VecDeque<LargeWatch>,
     finds: VecDeque<(AttemptCaller, RunningFind)>,
@@ -269,9 +275,11 @@ pub(crate) struct ReplicaUsage {
     pub(crate) keys: usize,
     /// Records with their history, and writes that were proposed here and not applied yet.
     pub(crate) bytes: usize,
-    /// The part of `bytes` that is past changes and can be freed: old revisions of collections, and `event_bytes`.
+    /// The part of `bytes` that is past changes and can be freed: old revisions of collections, and
+    /// `event_bytes`.
     pub(crate) history_bytes: usize,
-    /// The changes that are kept as *events* under the prefixes for which an operator has configured a history.
+    /// The changes that are kept as *events* under the prefixes for which an operator has configured a
+    /// history.
     pub(crate) event_bytes: usize,
     /// The number of queues of such events: one for each of those prefixes in each replica.
     pub(crate) history_queues: usize,
@@ -287,8 +295,8 @@ pub(crate) struct ReplicaUsage {
     pub(crate) reservation_bytes: usize,
     /// What the records take beyond `bytes`, see [`Records::overhead_bytes`].
     pub(crate) overhead_bytes: usize,
-    /// The number of replicas that still have to finish a large entry in the background, such as storing a deletion's
-    /// tombstones.
+    /// The number of replicas that still have to finish a large entry in the background, such as storing a
+    /// deletion's tombstones.
     pub(crate) unsettled: usize,
     /// The number of replicas that are being loaded from a backup.
     pub(crate) restoring: usize,
@@ -304,7 +312,8 @@ pub struct Partition {
     pub log: Replica<Command>,
     /// The state that results from applying the log.
     pub records: Records,
-    /// Whether the records were built independently or copied from another replica, whose damage they may share.
+    /// Whether the records were built independently or copied from another replica, whose damage they may
+    /// share.
     pub provenance: Provenance,
     /// The secondary indexes over the records' values.
     pub(crate) indexes: Indexes,
@@ -351,9 +360,11 @@ pub struct Partition {
     pub(crate) collection_operations: u64,
 
     // What is still to be written to the WAL.
-    /// Whether the replica is in the journal's `dirty` list: it has a promise or a vote that is not written yet.
+    /// Whether the replica is in the journal's `dirty` list: it has a promise or a vote that is not written
+    /// yet.
     pub(crate) is_dirty: bool,
-    /// Whether it is in the `lazy` list: only its decided index is unwritten, which is worth no sync of its own.
+    /// Whether it is in the `lazy` list: only its decided index is unwritten, which is worth no sync of its
+    /// own.
     pub(crate) is_lazy: bool,
     /// The last batch with a record of this replica.
     pub(crate) written_in: u64,
@@ -365,8 +376,8 @@ pub struct Partition {
     undecided: UndecidedWork,
     /// The size of all entries that this replica has applied.
     pub(crate) applied_bytes: usize,
-    /// Set while writes are throttled, so that a transfer of the partition's only remaining copy can catch up with them: the
-    /// bytes that may still be written.
+    /// Set while writes are throttled, so that a transfer of the partition's only remaining copy can catch up
+    /// with them: the bytes that may still be written.
     pub(crate) write_credit_bytes: Option<usize>,
     /// Whether an invariant was violated. The replica then neither votes nor serves.
     pub(crate) is_stopped: bool,
@@ -426,8 +437,8 @@ impl Partition {
         Partition { table, ..Partition::new(id, log, Records::default()) }
     }
 
-    /// Appends a part that the shared log has decided. Returns false if earlier entries are missing. `written_ms` is the time
-    /// of its record, if it was read from the WAL.
+    /// Appends a part that the shared log has decided. Returns false if earlier entries are missing.
+    /// `written_ms` is the time of its record, if it was read from the WAL.
     #[inline]
     pub(crate) fn decide_part(&mut self, part: &Part<Command>, written_ms: Option<i64>) -> bool {
         if let Some(time_ms) = written_ms {
@@ -495,7 +506,8 @@ impl Partition {
         }
     }
 
-    /// The number of pending operations that count against `waiting_per_partition_max`. Watches are not among them.
+    /// The number of pending operations that count against `waiting_per_partition_max`. Watches are not among
+    /// them.
     pub(crate) fn waiting(&self) -> usize {
         self.pending.reads.len()
             + self.pending.proposals.len()
@@ -526,7 +538,8 @@ impl Partition {
     /// Whether a restore, overdue expiries or the limit on pending operations keep this operation out.
     pub(crate) fn is_too_busy_for(&self, ctx: &Context, op: &PartitionOp) -> bool {
         let awaits_restore = self.records.is_restoring() && !is_served_during_restore(op);
-        // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
+        // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out
+        // the second read.
         let is_full =
             self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
         let awaits_expiries = self.is_catching_up(ctx) && !is_served_while_catching_up(op);
@@ -630,10 +643,11 @@ impl Partition {
 
     /// Whether this action has to be preceded by `Command::KeepFirstRevision`.
     ///
-    /// A partition remembers the highest revision at which it has dropped a collection, and a new collection counts all
-    /// revisions up to that one as compacted. An edit that creates a collection and leaves it empty drops it at revision 1.
-    /// Later collections could then not be read at revision 1, although nothing was lost. That effect of an edit cannot be
-    /// changed, because old logs must replay as before. So `KeepFirstRevision` resets the remembered revision from 1 to 0.
+    /// A partition remembers the highest revision at which it has dropped a collection, and a new collection
+    /// counts all revisions up to that one as compacted. An edit that creates a collection and leaves it
+    /// empty drops it at revision 1. Later collections could then not be read at revision 1, although nothing
+    /// was lost. That effect of an edit cannot be changed, because old logs must replay as before. So
+    /// `KeepFirstRevision` resets the remembered revision from 1 to 0.
     fn may_compact_first_revision(&self, action: &Action) -> bool {
         let edited = action.edit().map(|(collection, _)| collection);
         let Some(collection) = edited.or(action.admin_step().map(|(collection, _)| collection)) else {
@@ -641,12 +655,14 @@ impl Partition {
         };
         // This is `None` if the collection exists, so that the action creates none.
         let dropped_revision = self.records.collections().revision_if_missing(collection);
-        // Nothing was dropped yet, but an entry that is proposed and not applied may drop a collection at revision 1.
+        // Nothing was dropped yet, but an entry that is proposed and not applied may drop a collection at
+        // revision 1.
         let may_become_one = dropped_revision == Some(0) && self.proposed_bytes > 0;
         dropped_revision == Some(1) || may_become_one
     }
 
-    /// Appends a command to the log, and registers `caller` for its result. During a hold, the command is queued instead.
+    /// Appends a command to the log, and registers `caller` for its result. During a hold, the command is
+    /// queued instead.
     fn propose(&mut self, ctx: &mut Context, caller: AttemptCaller, command: Command) -> AttemptEffect {
         // Deferred releases of key locks go first, so that this entry does not meet those locks.
         self.propose_finishes(ctx);
@@ -655,7 +671,8 @@ impl Partition {
             return AttemptEffect::Nothing;
         }
         let proposal_key = ProposalKey::of(&command);
-        // If a proposal with this key is still undecided, the caller waits for that entry instead of adding another.
+        // If a proposal with this key is still undecided, the caller waits for that entry instead of adding
+        // another.
         if let Some(key) = proposal_key
             && self.pending.proposals.join(key, caller)
         {
@@ -670,8 +687,8 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
-        // With a quorum of two, the gateway's replica can decide the entry itself once it knows that the leader has synced it
-        // too. `announce_to` makes the leader send that news.
+        // With a quorum of two, the gateway's replica can decide the entry itself once it knows that the
+        // leader has synced it too. `announce_to` makes the leader send that news.
         if gateway_may_learn && ctx.journal.is_some() {
             self.log.announce_to(caller.node.id, index);
         }
@@ -694,8 +711,8 @@ impl Partition {
         ProposalCost { bytes, work_bytes, recorded_bytes }
     }
 
-    /// Accounts for the entry that was just proposed at `index`, until `count_decided` takes it out again. The log is given the
-    /// entry's work too, by which it limits how much one message carries.
+    /// Accounts for the entry that was just proposed at `index`, until `count_decided` takes it out again.
+    /// The log is given the entry's work too, by which it limits how much one message carries.
     fn count_proposed(&mut self, ctx: &mut Context, index: Index, cost: ProposalCost) {
         let ProposalCost { bytes, work_bytes, recorded_bytes } = cost;
         self.proposed_bytes += bytes;
@@ -757,12 +774,14 @@ impl Partition {
         // The budget for updating indexes in this call. Keys beyond it are indexed later.
         let mut index_steps = ctx.config.settle_steps();
         while let Some((index, entry)) = self.log.next_decided() {
-            // The records now reflect exactly the entries before this one, which may be the state that the leader wants hashed.
+            // The records now reflect exactly the entries before this one, which may be the state that the
+            // leader wants hashed.
             self.hash_if_due(index - 1);
             has_applied = true;
             let EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
-            // An election has recovered this entry from a deposed leader. It was never acknowledged, and all replicas skip it.
+            // An election has recovered this entry from a deposed leader. It was never acknowledged, and all
+            // replicas skip it.
             if self.log.is_stale(&entry) {
                 continue;
             }
@@ -779,16 +798,16 @@ impl Partition {
             self.pending.locks.wake_claims();
         }
         self.update_ttl_times(ctx, has_applied);
-        // A new leader starts its expiry timers once it has caught up, and every replica notes the time of the history's new
-        // events.
+        // A new leader starts its expiry timers once it has caught up, and every replica notes the time of
+        // the history's new events.
         self.start_timers(ctx);
         self.note_events(ctx);
         self.notify_watches(ctx);
         work_bytes
     }
 
-    /// Applies one decided command to the records and their indexes, and passes on its result. `index_steps` is the remaining
-    /// budget for the indexes.
+    /// Applies one decided command to the records and their indexes, and passes on its result. `index_steps`
+    /// is the remaining budget for the indexes.
     fn apply_and_answer(
         &mut self,
         ctx: &mut Context,
@@ -796,22 +815,24 @@ impl Partition {
         command: &Command,
         index_steps: &mut usize,
     ) {
-        // The keys that may get a TTL are collected first, because applying a `FinishTx` removes the locks that name them.
+        // The keys that may get a TTL are collected first, because applying a `FinishTx` removes the locks
+        // that name them.
         let ttl_writes = self.ttl_writes(index, command);
         // This applies the command to the records, and updates the indexes along with them.
         let mut answer = self.indexes.apply(&mut self.records, index, command, index_steps);
         if !self.records.history().queues().is_empty() {
             answer = self.with_place(ctx, index, command, answer);
         }
-        // The logical clock that gives transactions their ages follows the log. Otherwise the first transactions that this node
-        // coordinates could count as older than all that are under way.
+        // The logical clock that gives transactions their ages follows the log. Otherwise the first
+        // transactions that this node coordinates could count as older than all that are under way.
         if let Some(evaluated) = answer.evaluated() {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
         if let Some((tx, _)) = command.finished() {
             self.unblock_reads(ctx, tx);
         }
-        // In the decision partition, reads wait only for a transaction that has listed keys, whose conclusion releases its locks.
+        // In the decision partition, reads wait only for a transaction that has listed keys, whose conclusion
+        // releases its locks.
         if !self.pending.blocked.is_empty()
             && let Command::Execute { action, .. } = command
             && !action.keeps_locks()
@@ -834,7 +855,8 @@ impl Partition {
         let Some(key) = ProposalKey::of(command) else { return };
         let Some(callers) = self.pending.proposals.end(key, index, is_final(answer)) else { return };
         for &caller in &callers {
-            // The entry met a key lock and had no effect, so the write goes through the queue for locks again.
+            // The entry met a key lock and had no effect, so the write goes through the queue for locks
+            // again.
             if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (answer, command) {
                 self.execute(ctx, caller, *seq, action.clone());
             } else if !learns_result_locally(ctx, &self.log, caller, index, command, answer) {
@@ -843,8 +865,8 @@ impl Partition {
         }
     }
 
-    /// Identifies an applied command whose result the gateway on this node can take from this replica. That saves
-    /// a round trip if the replica learns decisions before the leader does.
+    /// Identifies an applied command whose result the gateway on this node can take from this replica. That
+    /// saves a round trip if the replica learns decisions before the leader does.
     fn own_entry(&self, ctx: &Context, command: &Command, answer: &CommandResult) -> Option<OwnEntry> {
         let me = ctx.me.id;
         if let Some(ProposalKey::OpenSession(gateway, nonce)) = ProposalKey::of(command) {
@@ -852,7 +874,8 @@ impl Partition {
         }
         let seq = command.seq()?;
         let is_own = self.records.sessions().get(seq.session).is_some_and(|session| session.gateway == me);
-        // This replica may be damaged, so what a write has read comes from the leader. One of release 0.9 would not reply.
+        // This replica may be damaged, so what a write has read comes from the leader. One of release 0.9
+        // would not reply.
         let awaits_leader = || has_own_reads(command, answer) && ctx.ring_has(Capability::CheckedReads);
         (is_own && is_final(answer) && !awaits_leader()).then_some(OwnEntry::Execute(seq))
     }
@@ -886,7 +909,8 @@ impl Partition {
         }
     }
 
-    /// Sends the log's outgoing messages. On a durable node, promises and votes wait until the WAL has synced them.
+    /// Sends the log's outgoing messages. On a durable node, promises and votes wait until the WAL has synced
+    /// them.
     pub(crate) fn send_messages(&self, ctx: &mut Context, out: &mut Outbox<Command>) {
         if out.messages.is_empty() && out.deferred.is_empty() {
             return;
@@ -921,7 +945,8 @@ fn may_change_locks(command: &Command) -> bool {
         || matches!(command, Command::Execute { action, .. } if action.lock_holder().is_some())
 }
 
-/// Whether a result has values that the applying replica has read. Those of a joint entry were read by the leader.
+/// Whether a result has values that the applying replica has read. Those of a joint entry were read by the
+/// leader.
 fn has_own_reads(command: &Command, answer: &CommandResult) -> bool {
     matches!(command, Command::Execute { action, .. } if answer.has_reads(action))
 }
@@ -931,8 +956,8 @@ fn is_final(answer: &CommandResult) -> bool {
     !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
 }
 
-/// Whether a partition that is being restored from a backup still accepts this operation. It serves the restore itself, and the
-/// *ring collection*, a hidden one with the cluster's settings.
+/// Whether a partition that is being restored from a backup still accepts this operation. It serves the
+/// restore itself, and the *ring collection*, a hidden one with the cluster's settings.
 fn is_served_during_restore(op: &PartitionOp) -> bool {
     if let PartitionOp::Execute(_, action) = op {
         action.restores_partition() || action.edits_ring_collection()
@@ -958,8 +983,8 @@ fn learns_result_locally(
 ) -> bool {
     // A repeated or a traced attempt always gets a reply.
     let may_learn = caller.attempt == 1 && !caller.is_traced;
-    // Gateways take only two kinds of results from their replicas: those of writes that need a single entry, and those of the
-    // steps of a two-phase commit, which are the actions with `accesses`.
+    // Gateways take only two kinds of results from their replicas: those of writes that need a single entry,
+    // and those of the steps of a two-phase commit, which are the actions with `accesses`.
     let is_single_entry_write = matches!(
         command,
         Command::Joint(_)

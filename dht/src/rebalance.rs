@@ -68,10 +68,11 @@ use ring::members::{Member, MemberState, Vote};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often a leader tells future members that it leads (a *hint*), since a hint can be lost and the leader can change.
+/// How often a leader tells future members that it leads (a *hint*), since a hint can be lost and the leader
+/// can change.
 const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
-/// A periodic *sweep* checks all pending partitions again, this many at a time. All at once would take longer than a write on a
-/// LAN.
+/// A periodic *sweep* checks all pending partitions again, this many at a time. All at once would take longer
+/// than a write on a LAN.
 const SWEEP_SLICE_PARTITIONS: usize = 64;
 const SWEEP_SLICE_PAUSE: Duration = Duration::from_millis(2);
 
@@ -81,8 +82,8 @@ pub(crate) struct Rebalancer {
     // Which partitions to check, and when.
     /// The partitions that are not known to be at their target placement.
     pending: BTreeSet<PartitionId>,
-    /// The pending partitions that the next check takes a step in: those whose leader or members have changed, and the current
-    /// slice of the sweep.
+    /// The pending partitions that the next check takes a step in: those whose leader or members have
+    /// changed, and the current slice of the sweep.
     due: BTreeSet<PartitionId>,
     /// The rest of the sweep that is under way.
     unswept: Vec<PartitionId>,
@@ -91,8 +92,8 @@ pub(crate) struct Rebalancer {
     next_check: Option<Time>,
     /// The placement version that `on_placement_change` has last seen.
     notified_version: u64,
-    /// The placement version for which all led partitions were last queued. It follows `notified_version` once the placement
-    /// has been stable for `rebalance_delay`.
+    /// The placement version for which all led partitions were last queued. It follows `notified_version`
+    /// once the placement has been stable for `rebalance_delay`.
     checked_version: u64,
 
     // The policies that pace or redirect moves.
@@ -108,11 +109,11 @@ pub(crate) struct Rebalancer {
     // Moves that are waiting, and what other nodes have to learn of them.
     /// When the next leader hints are due.
     next_hint: Time,
-    /// For each pending partition, the targets to which its last step could not send a replica, usually for lack of room. They
-    /// get `NoRoom` with the next leader hints.
+    /// For each pending partition, the targets to which its last step could not send a replica, usually for
+    /// lack of room. They get `NoRoom` with the next leader hints.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
-    /// Since when each partition's move has been waiting for a target to get room. Only partitions that have all their members
-    /// are listed, because only their moves can be cancelled.
+    /// Since when each partition's move has been waiting for a target to get room. Only partitions that have
+    /// all their members are listed, because only their moves can be cancelled.
     blocked_since: BTreeMap<PartitionId, Time>,
     /// The targets that would have room for a replica if its old revisions and events were compacted.
     pub(crate) shortages: HistoryShortages,
@@ -133,7 +134,8 @@ struct Move {
     id: PartitionId,
     present: Vec<NodeRef>,
     targets: Vec<NodeRef>,
-    /// Set if the partition is disputed, and a new member has to get a copy of this particular replica. Only the leader sends it.
+    /// Set if the partition is disputed, and a new member has to get a copy of this particular replica. Only
+    /// the leader sends it.
     must_keep_lead: bool,
 }
 
@@ -172,8 +174,9 @@ impl Rebalancer {
             self.schedule_stray_check(ctx);
             self.schedule(ctx.placement.changed_at() + ctx.config.rebalance_delay);
         }
-        // An override moves a partition without a new placement version, so it needs its own check of strays. A member that has
-        // missed its removal still follows a live leader, so nothing else would make it ask whether it is still a member.
+        // An override moves a partition without a new placement version, so it needs its own check of strays.
+        // A member that has missed its removal still follows a live leader, so nothing else would make it ask
+        // whether it is still a member.
         if self.overrides_version != ctx.placement.overrides().version() {
             self.overrides_version = ctx.placement.overrides().version();
             self.schedule_stray_check(ctx);
@@ -202,8 +205,8 @@ impl Rebalancer {
         }
         self.next_check = None;
         let stable_at = ctx.placement.changed_at() + ctx.config.rebalance_delay;
-        // Members often change in bursts, and a move for an intermediate placement would be undone. Only the very first check
-        // (`checked_version` is 0) does not wait.
+        // Members often change in bursts, and a move for an intermediate placement would be undone. Only the
+        // very first check (`checked_version` is 0) does not wait.
         if stable_at > ctx.now && self.checked_version > 0 {
             return self.schedule(stable_at);
         }
@@ -261,7 +264,8 @@ impl Rebalancer {
         self.has_new_override = true;
     }
 
-    /// Queues the next slice of the *sweep*, which checks all pending partitions again. Starts another sweep when it is due.
+    /// Queues the next slice of the *sweep*, which checks all pending partitions again. Starts another sweep
+    /// when it is due.
     fn queue_sweep_slice(&mut self, ctx: &Context) {
         if self.next_sweep <= ctx.now && self.unswept.is_empty() {
             self.next_sweep = ctx.now + ctx.config.rebalance_interval;
@@ -273,8 +277,9 @@ impl Rebalancer {
         self.due.extend(slice.filter(|id| self.pending.contains(id)));
     }
 
-    /// Tells targets that are not members yet who leads, because other nodes will send clients' requests to them. Members that
-    /// are leaving the ring get the same hint, but only while this node's snapshot transfers make progress.
+    /// Tells targets that are not members yet who leads, because other nodes will send clients' requests to
+    /// them. Members that are leaving the ring get the same hint, but only while this node's snapshot
+    /// transfers make progress.
     fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas, transfers: &SnapshotSender) {
         if self.next_hint > ctx.now {
             return;
@@ -295,15 +300,17 @@ impl Rebalancer {
                 |id: &PartitionId| self.unplaced.get(id).is_some_and(|nodes| nodes.contains(&to));
             let unplaced: Vec<PartitionId> = partitions.iter().copied().filter(lacks_room).collect();
             ctx.send(to, Message::LeaderHint { partitions });
-            // The target gets no snapshot that it could refuse. Without this notice, it would wait for one and stay unready.
+            // The target gets no snapshot that it could refuse. Without this notice, it would wait for one
+            // and stay unready.
             if !unplaced.is_empty() {
                 ctx.send(to, Message::NoRoom { partitions: unplaced });
             }
         }
     }
 
-    /// Takes the next step towards a partition's target members. If it has them already, only the leadership may have to move.
-    /// Otherwise this starts the missing snapshots, and proposes a new membership as soon as the log allows one.
+    /// Takes the next step towards a partition's target members. If it has them already, only the leadership
+    /// may have to move. Otherwise this starts the missing snapshots, and proposes a new membership as soon
+    /// as the log allows one.
     fn rebalance(
         &mut self,
         ctx: &mut Context,
@@ -315,8 +322,8 @@ impl Rebalancer {
         if id.is_shared_log() {
             return self.balance_shared_log(ctx, replicas, id);
         }
-        // The entry is removed, so that any early return ends the wait. `call_off_if_stuck` puts it back if the move is still
-        // blocked.
+        // The entry is removed, so that any early return ends the wait. `call_off_if_stuck` puts it back if
+        // the move is still blocked.
         let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
         let planned = match self.plan_move(ctx, replicas, transfers, id, is_disputed) {
             ControlFlow::Continue(planned) => planned,
@@ -329,9 +336,9 @@ impl Rebalancer {
         {
             return RebalanceProgress::Pending;
         }
-        // The placement is *provisional* while the holders compute different targets. They could then move a partition back and
-        // forth, so a move that can wait is dropped. When they agree again, the placement gets a new version, which queues the
-        // partition again.
+        // The placement is *provisional* while the holders compute different targets. They could then move a
+        // partition back and forth, so a move that can wait is dropped. When they agree again, the placement
+        // gets a new version, which queues the partition again.
         if targets.is_empty() || (ctx.is_placement_provisional() && can_wait(ctx, present, targets)) {
             return RebalanceProgress::Done;
         }
@@ -376,8 +383,9 @@ impl Rebalancer {
         if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending }
     }
 
-    /// Settles who a partition's targets are. Returns `Break` if there is no move to carry out now: this node does not lead, the
-    /// targets are about to change, or a dispute has called for another step, which has then been taken.
+    /// Settles who a partition's targets are. Returns `Break` if there is no move to carry out now: this node
+    /// does not lead, the targets are about to change, or a dispute has called for another step, which has
+    /// then been taken.
     fn plan_move(
         &mut self,
         ctx: &mut Context,
@@ -398,7 +406,8 @@ impl Rebalancer {
             replicas.release(ctx, id);
             return ControlFlow::Break(RebalanceProgress::Pending);
         }
-        // This copies the partition's logged override into this node's placement, from which the targets are read below.
+        // This copies the partition's logged override into this node's placement, from which the targets are
+        // read below.
         let has_new_override = overrides::refresh(ctx, p);
         self.has_new_override |= has_new_override;
         let present = p.log.members().nodes.clone();
@@ -413,7 +422,8 @@ impl Rebalancer {
                     self.leadership.pass_lead(ctx, replicas, id, to);
                     return ControlFlow::Break(RebalanceProgress::Pending);
                 }
-                // This node is leaving. Its replica may be the correct one, so it leads until a new member has a copy of it.
+                // This node is leaving. Its replica may be the correct one, so it leads until a new member
+                // has a copy of it.
                 DisputedStep::HandOver(members) => {
                     targets = members;
                     must_keep_lead = true;
@@ -426,16 +436,16 @@ impl Rebalancer {
         ControlFlow::Continue(Move { id, present, targets, must_keep_lead })
     }
 
-    /// Whether a move is put off because nodes keep joining, and the next join may undo it. That requires that all present
-    /// members are healthy.
+    /// Whether a move is put off because nodes keep joining, and the next join may undo it. That requires
+    /// that all present members are healthy.
     fn awaits_arrivals(&self, ctx: &Context, planned: &Move) -> bool {
         self.arrivals.are_expected(ctx.now)
             && can_wait(ctx, &planned.present, &planned.targets)
             && planned.present.iter().all(|n| ctx.member(n.id).takes_replicas())
     }
 
-    /// Lets a fitter member take the lead before the move is complete, unless this node is needed for the move. A move
-    /// `is_under_way` once a snapshot is being sent or has arrived.
+    /// Lets a fitter member take the lead before the move is complete, unless this node is needed for the
+    /// move. A move `is_under_way` once a snapshot is being sent or has arrived.
     fn pass_lead_early(
         &mut self,
         ctx: &mut Context,
@@ -443,16 +453,16 @@ impl Rebalancer {
         planned: &Move,
         is_under_way: bool,
     ) {
-        // A leader that is leaving the ring finishes such a move, because a successor would send the snapshots again. It still
-        // passes the lead if its disk has stalled.
+        // A leader that is leaving the ring finishes such a move, because a successor would send the
+        // snapshots again. It still passes the lead if its disk has stalled.
         let finishes_move = is_under_way && is_leaving(ctx, ctx.me.id) && !ctx.is_disk_stalled();
         if !planned.must_keep_lead && !finishes_move {
             self.leadership.hand_over_early(ctx, replicas, planned.id, &planned.present, &planned.targets);
         }
     }
 
-    /// Whether this node is leaving the ring, and has just asked another member to take the lead. It then starts no snapshot,
-    /// because its successor would send that again.
+    /// Whether this node is leaving the ring, and has just asked another member to take the lead. It then
+    /// starts no snapshot, because its successor would send that again.
     fn awaits_successor(&self, ctx: &Context, id: PartitionId) -> bool {
         is_leaving(ctx, ctx.me.id) && self.leadership.has_just_handed_over(ctx, id)
     }
@@ -467,14 +477,15 @@ impl Rebalancer {
         blocked_since: Time,
     ) -> RebalanceProgress {
         let id = planned.id;
-        // Only the leader knows how much of each TTL is left. It logs that now, because the next membership may have another
-        // leader. The move does not wait for that entry to be decided.
+        // Only the leader knows how much of each TTL is left. It logs that now, because the next membership
+        // may have another leader. The move does not wait for that entry to be decided.
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         let is_proposed = self.propose_step(ctx, p, transfers, &planned.present, &planned.targets);
         if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
-            // This puts off optional transfers of leadership, so that their pauses do not add to that of the new membership.
+            // This puts off optional transfers of leadership, so that their pauses do not add to that of the
+            // new membership.
             self.leadership.on_reconfiguration(ctx);
             // Clients' requests may be held for a moment, until the leader of the new membership is known.
             replicas.begin_handover(ctx, id);
@@ -486,7 +497,8 @@ impl Rebalancer {
         RebalanceProgress::Pending
     }
 
-    /// Cancels the move of a partition that lacks no member, if targets without room have blocked it for too long.
+    /// Cancels the move of a partition that lacks no member, if targets without room have blocked it for too
+    /// long.
     fn call_off_if_stuck(
         &mut self,
         ctx: &mut Context,
@@ -505,14 +517,15 @@ impl Rebalancer {
         if ctx.now.since(blocked_since) < blocked::CALL_OFF_AFTER || transfers.has_transfer(id) {
             return;
         }
-        // The move is cancelled by logging an override in which a present member stays in the place of each full target.
+        // The move is cancelled by logging an override in which a present member stays in the place of each
+        // full target.
         if let Some(next) = overrides::without_moves(ctx, id, present, targets, &full) {
             overrides::call_off(ctx, replicas, id, &next, OverrideReason::NoRoom);
         }
     }
 
-    /// Keeps the members of a disputed partition, and drops its learners. If some targets are not members, it cancels those
-    /// moves with an override, so that they do not wait for a replica.
+    /// Keeps the members of a disputed partition, and drops its learners. If some targets are not members, it
+    /// cancels those moves with an override, so that they do not wait for a replica.
     fn keep_members(
         &mut self,
         ctx: &mut Context,
@@ -536,16 +549,16 @@ impl Rebalancer {
         if let Some(next) = overrides::without_moves(ctx, id, present, targets, &missing) {
             overrides::call_off(ctx, replicas, id, &next, OverrideReason::Disputed);
         } else {
-            // An override must not weaken the spread over zones, so the move cannot be called off. The targets get `NoRoom`
-            // instead, or they would wait for a snapshot and stay unready.
+            // An override must not weaken the spread over zones, so the move cannot be called off. The
+            // targets get `NoRoom` instead, or they would wait for a snapshot and stay unready.
             self.unplaced.insert(id, missing);
             self.leadership.balance(ctx, replicas, id, present);
         }
         RebalanceProgress::Pending
     }
 
-    /// The healthy targets that have no room for a partition, because their reported load shows it or they have refused its
-    /// snapshot.
+    /// The healthy targets that have no room for a partition, because their reported load shows it or they
+    /// have refused its snapshot.
     fn full_targets(
         &self,
         ctx: &Context,
@@ -571,19 +584,21 @@ impl Rebalancer {
         targets: &[NodeRef],
     ) -> bool {
         let id = p.id;
-        // The log asks this of each node on which the next membership would rely. The node must be responding, with a working
-        // disk, and must not be in the middle of receiving its snapshot.
+        // The log asks this of each node on which the next membership would rely. The node must be
+        // responding, with a working disk, and must not be in the middle of receiving its snapshot.
         let is_healthy = |n: NodeId| {
             ctx.member(n).votes(Vote::Promptly)
                 && is_heard_since_deaths(ctx, present, n)
                 && !transfers.is_sending(id, n)
-                // A stopping node is not added, since it might exit without learning that it has become a member.
+                // A stopping node is not added, since it might exit without learning that it has become a
+                // member.
                 && (present.iter().any(|member| member.id == n) || !ctx.is_stopping(n))
         };
         let Some(mut steps) = self.required_steps(ctx, id, present, targets) else {
             return p.log.reconfigure_towards(&ctx.process, targets, is_healthy).is_some();
         };
-        // The leader replaces itself last, because its successor would know no learners and would send their snapshots again.
+        // The leader replaces itself last, because its successor would know no learners and would send their
+        // snapshots again.
         steps.retain(|next| is_in(next, &ctx.me) || !transfers.has_transfer(id));
         steps.sort_by_key(|next| !is_in(next, &ctx.me));
         for next in steps {
@@ -595,8 +610,8 @@ impl Rebalancer {
         false
     }
 
-    /// The candidates for the next membership, if failure domains or memory restrict it. `None` leaves the choice to the log,
-    /// which knows of neither.
+    /// The candidates for the next membership, if failure domains or memory restrict it. `None` leaves the
+    /// choice to the log, which knows of neither.
     fn required_steps(
         &self,
         ctx: &Context,
@@ -611,8 +626,9 @@ impl Rebalancer {
         if let Some(steps) = zone_preserving_steps(ctx, present, targets) {
             return Some(steps);
         }
-        // A target has no room, and the partition may have too many members. For example, {A, B, C, D} is to become {A, B, E},
-        // and E is full. The log would wait for E before it removes C or D, so one of them is removed in a step of its own.
+        // A target has no room, and the partition may have too many members. For example, {A, B, C, D} is to
+        // become {A, B, E}, and E is full. The log would wait for E before it removes C or D, so one of them
+        // is removed in a step of its own.
         if self.unplaced.contains_key(&id) {
             return blocked::without_surplus(ctx, present, targets).map(|next| vec![next]);
         }
@@ -631,8 +647,8 @@ impl Rebalancer {
         let Some(p) = replicas.get(id) else { return };
         let (mut missing, mut other_copies) = missing_targets_and_copies(ctx, p, transfers, targets);
         missing.retain(|n| ctx.member(n.id).is_responsive());
-        // The targets with room come first (`None`), and then the others, from the emptiest to the fullest. So a last copy goes
-        // to a node without room only if no target has any.
+        // The targets with room come first (`None`), and then the others, from the emptiest to the fullest.
+        // So a last copy goes to a node without room only if no target has any.
         let fullness_if_no_room = |n: &NodeRef| {
             let load = reported_load(ctx, n.id);
             if has_room(load, p.records.bytes()) { None } else { Some(load.per_mille_with(0)) }
@@ -646,25 +662,27 @@ impl Rebalancer {
             let load = reported_load(ctx, to.id);
             // The fewer other copies there are, the sooner the transfer starts.
             let purpose = Purpose::Learner { other_copies: other_copies.min(ctx.copies()) };
-            // If all members are leaving or down and keep their data only in memory, this is the *last copy*. The data would be
-            // lost without it, so it is sent even to a node without room (invariant 5).
+            // If all members are leaving or down and keep their data only in memory, this is the *last copy*.
+            // The data would be lost without it, so it is sent even to a node without room (invariant 5).
             if has_room(load, p.records.bytes()) || (other_copies == 0 && is_last_copy(ctx, p)) {
                 let may_start = self.throttle.try_start(ctx, &p.log.members().nodes);
                 if may_start {
                     transfers.request(ctx, id, *to, purpose);
                 }
-                // This counts even if the throttle has put the transfer off, since a later check will start it.
+                // This counts even if the throttle has put the transfer off, since a later check will start
+                // it.
                 other_copies += 1;
                 continue;
             }
-            // A replica that fits once its history is compacted is only late, so it is not reported as refused.
+            // A replica that fits once its history is compacted is only late, so it is not reported as
+            // refused.
             let awaits_compaction = self.shortages.record(ctx.now, to.id, load, p);
             if awaits_compaction {
                 continue;
             }
             if may_be_shed_to(ctx, p, targets, to.id) {
-                // A node that has agreed to take a shed replica may exceed its usual limit. Only that node knows whether it
-                // has agreed, and it refuses if not.
+                // A node that has agreed to take a shed replica may exceed its usual limit. Only that node
+                // knows whether it has agreed, and it refuses if not.
                 transfers.request(ctx, id, *to, purpose);
             } else {
                 self.unplaced.entry(id).or_default().push(*to);
@@ -685,15 +703,15 @@ fn has_proved_dead(ctx: &Context, members: &[NodeRef]) -> bool {
     members.iter().any(|n| ctx.process.is_dead(n.id))
 }
 
-/// Whether a move waits for a backup, which needs a moment without moves to capture all partitions at one instant (its *cut*).
-/// The removal of a member that is proved dead does not wait (invariant 1). Neither does a leader that `avoids_leading`,
-/// because it is about to exit or its disk is slow.
+/// Whether a move waits for a backup, which needs a moment without moves to capture all partitions at one
+/// instant (its *cut*). The removal of a member that is proved dead does not wait (invariant 1). Neither does
+/// a leader that `avoids_leading`, because it is about to exit or its disk is slow.
 fn awaits_backup(ctx: &Context, p: &Partition, present: &[NodeRef]) -> bool {
     p.is_awaiting_cut(ctx.now) && !has_proved_dead(ctx, present) && !ctx.member(ctx.me.id).avoids_leading
 }
 
-/// Removes the learners that are no longer targets, because the log is retained for each learner. Returns whether a learner with
-/// a complete replica remains.
+/// Removes the learners that are no longer targets, because the log is retained for each learner. Returns
+/// whether a learner with a complete replica remains.
 fn retain_target_learners(p: &mut Partition, targets: &[NodeRef]) -> bool {
     let learners: Vec<NodeRef> = p.log.ready_learners().collect();
     for n in learners.iter().filter(|n| !is_in(targets, n)) {
@@ -702,8 +720,8 @@ fn retain_target_learners(p: &mut Partition, targets: &[NodeRef]) -> bool {
     learners.iter().any(|n| is_in(targets, n))
 }
 
-/// Returns the targets that neither have a copy of the partition nor are being sent one, and the number of copies that are, or
-/// will soon be, on nodes that stay in the ring.
+/// Returns the targets that neither have a copy of the partition nor are being sent one, and the number of
+/// copies that are, or will soon be, on nodes that stay in the ring.
 fn missing_targets_and_copies<'a>(
     ctx: &Context,
     p: &Partition,
@@ -723,8 +741,9 @@ fn missing_targets_and_copies<'a>(
     (missing, staying_copies)
 }
 
-/// Whether at most the leadership has to move, because the targets are the present members. That also holds if the partition
-/// shrinks to one other node: that node takes the lead and proposes the change itself, which proves that it is alive.
+/// Whether at most the leadership has to move, because the targets are the present members. That also holds
+/// if the partition shrinks to one other node: that node takes the lead and proposes the change itself, which
+/// proves that it is alive.
 fn needs_only_leader(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
     if has_proved_dead(ctx, present) || !targets.iter().all(|n| is_in(present, n)) {
         return false;
@@ -739,17 +758,18 @@ fn is_complete(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool 
     present.len() == targets.len() && present.iter().all(keeps)
 }
 
-/// Whether a target may have agreed to take the partition from a fuller member. Such a move is logged as an override that names
-/// the target, and replaces a member of a complete partition.
+/// Whether a target may have agreed to take the partition from a fuller member. Such a move is logged as an
+/// override that names the target, and replaces a member of a complete partition.
 fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId) -> bool {
     p.records.placement_override().contains(&to) && is_complete(ctx, &p.log.members().nodes, targets)
 }
 
-/// Whether a move restores no missing replica, so that it can be delayed safely. Unlike `is_complete`, this is false if this
-/// leader is about to exit or has a slow disk (`avoids_leading`), and it tolerates a disagreement about the number of copies.
+/// Whether a move restores no missing replica, so that it can be delayed safely. Unlike `is_complete`, this
+/// is false if this leader is about to exit or has a slow disk (`avoids_leading`), and it tolerates a
+/// disagreement about the number of copies.
 fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
-    // While some holders want 3 copies and others 5, for example, any size from 3 to 5 will do. `is_disputed_size` refers to
-    // that disagreement, and not to differing replicas.
+    // While some holders want 3 copies and others 5, for example, any size from 3 to 5 will do.
+    // `is_disputed_size` refers to that disagreement, and not to differing replicas.
     let has_acceptable_size = present.len() == targets.len() || ctx.is_disputed_size(present.len());
     !has_proved_dead(ctx, present)
         && has_acceptable_size
@@ -757,17 +777,17 @@ fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
         && !ctx.member(ctx.me.id).avoids_leading
 }
 
-/// The order in which partitions move, which scatters them. Adjacent partitions have the same members, so in the order of their
-/// IDs, one node would get all its new replicas before it has given any away.
+/// The order in which partitions move, which scatters them. Adjacent partitions have the same members, so in
+/// the order of their IDs, one node would get all its new replicas before it has given any away.
 fn move_order(id: PartitionId) -> u32 {
     id.0.reverse_bits()
 }
 
-/// Whether this node has heard from the member `id` since it last declared another member of the partition dead. If not, this
-/// node may be the one that receives nothing.
+/// Whether this node has heard from the member `id` since it last declared another member of the partition
+/// dead. If not, this node may be the one that receives nothing.
 ///
-/// For example, A is cut off from its near peer B and its far peer C. It declares B dead first, because its timeout for C is
-/// longer. C still looks healthy, but A must not count on it in order to drop B.
+/// For example, A is cut off from its near peer B and its far peer C. It declares B dead first, because its
+/// timeout for C is longer. C still looks healthy, but A must not count on it in order to drop B.
 fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool {
     // A proved death does not rest on a timeout, so it is no sign that this node is cut off.
     let members = present.iter().filter(|n| !ctx.process.is_dead(n.id)).filter_map(|n| ctx.members.get(n.id));
@@ -776,8 +796,8 @@ fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool
     members.filter(|m| m.info.node.id == id).all(|m| m.last_contact > last_death)
 }
 
-/// A partition's target members. A member with a data directory that is *absent* (declared dead) or stopping may return with its
-/// data, so it stays while there is no node to take its place.
+/// A partition's target members. A member with a data directory that is *absent* (declared dead) or stopping
+/// may return with its data, so it stays while there is no node to take its place.
 fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
     let mut targets = ctx.target_members(id);
     let may_return = |n: &&NodeRef| {
@@ -795,12 +815,13 @@ fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> V
     targets
 }
 
-/// The next memberships that replace one member without weakening the partition's spread over failure domains. `None` means no
-/// restriction: all replacements keep the spread, or none does, or the number of members changes. It is also `None` if a member
-/// is down, since a new replica is then more urgent than its zone.
+/// The next memberships that replace one member without weakening the partition's spread over failure
+/// domains. `None` means no restriction: all replacements keep the spread, or none does, or the number of
+/// members changes. It is also `None` if a member is down, since a new replica is then more urgent than its
+/// zone.
 ///
-/// For example, with the zone after each name, {A1, B2, C3} is to become {A1, D2, E3}. D may replace B first, and E may replace
-/// C. If D replaced C, zone 2 would have a majority until the second step.
+/// For example, with the zone after each name, {A1, B2, C3} is to become {A1, D2, E3}. D may replace B first,
+/// and E may replace C. If D replaced C, zone 2 would have a majority until the second step.
 fn zone_preserving_steps(
     ctx: &Context,
     present: &[NodeRef],

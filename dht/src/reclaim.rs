@@ -50,8 +50,9 @@ const COMPACTIONS_MAX: usize = 64;
 /// Enough log for the elections of a rolling restart in every partition.
 const SPARED_LOG_BYTES_MAX: usize = 4 << 20;
 
-/// The bytes of retained log that a node may keep beyond its budget, if its data alone exceeds the memory limit, as it can
-/// after an upgrade. Without any log, each restart of another member would take a snapshot of every partition.
+/// The bytes of retained log that a node may keep beyond its budget, if its data alone exceeds the memory
+/// limit, as it can after an upgrade. Without any log, each restart of another member would take a snapshot
+/// of every partition.
 fn spared_log_bytes(ctx: &Context, replicas: &Replicas) -> usize {
     if replicas.live_bytes() <= ctx.data_bytes_max() {
         return 0;
@@ -76,7 +77,8 @@ pub(crate) struct Reclaim {
 }
 
 impl Reclaim {
-    /// When the next pass is due. `None` while this node is within its budget, or is not an active member of a cluster.
+    /// When the next pass is due. `None` while this node is within its budget, or is not an active member of
+    /// a cluster.
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let is_over = replicas.reclaimable_bytes()
             > replicas.reclaimable_bytes_max(ctx) + spared_log_bytes(ctx, replicas)
@@ -89,8 +91,9 @@ impl Reclaim {
 
     /// Runs a pass, if one is due.
     ///
-    /// For example, with a budget of 400 MB and small change logs, the pass aims at 300 MB. If history has 100 MB, the retained
-    /// log is cut to 200 MB. If history has 280 MB, the log is cut to its guaranteed quarter, 75 MB, and history to 225 MB.
+    /// For example, with a budget of 400 MB and small change logs, the pass aims at 300 MB. If history has
+    /// 100 MB, the retained log is cut to 200 MB. If history has 280 MB, the log is cut to its guaranteed
+    /// quarter, 75 MB, and history to 225 MB.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -102,30 +105,34 @@ impl Reclaim {
         }
         self.next_pass = ctx.now + PASS_INTERVAL;
         let budget = replicas.reclaimable_bytes_max(ctx);
-        // A write or a transaction that lacked memory has recorded its need in these two fields, which has lowered `budget` for
-        // this pass. They are reset, because one that still lacks room records its need again when it is retried.
+        // A write or a transaction that lacked memory has recorded its need in these two fields, which has
+        // lowered `budget` for this pass. They are reset, because one that still lacks room records its need
+        // again when it is retried.
         replicas.deferred_bytes = 0;
         ctx.memory.history_bytes_max = None;
-        // The change logs always keep their minimum, which does not count as reclaimable, and get up to a quarter of the budget.
+        // The change logs always keep their minimum, which does not count as reclaimable, and get up to a
+        // quarter of the budget.
         trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + budget / 4));
         if replicas.reclaimable_bytes() <= budget {
             return;
         }
-        // `target` is what the retained log and history may keep together. Going a quarter below the budget makes passes rare.
+        // `target` is what the retained log and history may keep together. Going a quarter below the budget
+        // makes passes rare.
         let change_bytes = replicas.change_log_bytes().saturating_sub(CHANGE_LOG_BYTES_MIN);
         let target = (budget / 4 * 3).saturating_sub(change_bytes);
-        // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
-        // gets what history leaves, but at least a quarter.
+        // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So
+        // the log gets what history leaves, but at least a quarter.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
         let log_bytes_max =
             target.saturating_sub(history_bytes).max(target / 4) + spared_log_bytes(ctx, replicas);
-        // `trim_logs` returns false if it has stopped early to bound its work. The next pass then continues with the logs
-        // before any history is given up.
+        // `trim_logs` returns false if it has stopped early to bound its work. The next pass then continues
+        // with the logs before any history is given up.
         if !replicas.trim_logs(log_bytes_max) {
             return;
         }
-        // History leaves the log at most a quarter. If the log is larger, either history is small anyway, or the entries could
-        // not be dropped yet because they are about to be decided or delivered. History is not given up for those.
+        // History leaves the log at most a quarter. If the log is larger, either history is small anyway, or
+        // the entries could not be dropped yet because they are about to be decided or delivered. History is
+        // not given up for those.
         let history_max = target - replicas.log_bytes().min(target / 4);
         self.compact(ctx, replicas, gateway, ctx.partitions.all(), history_max);
     }
@@ -158,8 +165,8 @@ impl Reclaim {
                 .and_then(|p| p.records.collections().get(&name).compaction_point(excess_bytes));
             match point {
                 Some(revision) => self.ask_to_compact(ctx, gateway, id, name, revision),
-                // No revision is left to compact, but the replica may still hold the values that the latest revision has
-                // replaced.
+                // No revision is left to compact, but the replica may still hold the values that the latest
+                // revision has replaced.
                 None => replicas.release_history(id, &name),
             }
         }
@@ -178,8 +185,8 @@ impl Reclaim {
         gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
     }
 
-    /// Starts compactions that bring the histories which a rule holds towards `bytes_max` in total, but none below its
-    /// collection's own limits. Returns whether there were any.
+    /// Starts compactions that bring the histories which a rule holds towards `bytes_max` in total, but none
+    /// below its collection's own limits. Returns whether there were any.
     pub(crate) fn compact_held(
         &mut self,
         ctx: &mut Context,
@@ -202,14 +209,14 @@ impl Reclaim {
         !due.is_empty()
     }
 
-    /// A collection has to wait while its last compaction is under way: unanswered, or with versions left to discard
-    /// (`needs_purge`) or to free (`is_settled`, which also covers a large deletion).
+    /// A collection has to wait while its last compaction is under way: unanswered, or with versions left to
+    /// discard (`needs_purge`) or to free (`is_settled`, which also covers a large deletion).
     fn may_compact(&self, id: PartitionId, collection: &Collection) -> bool {
         !self.in_flight.contains(&id) && !collection.needs_purge() && collection.is_settled()
     }
 
-    /// Asks for the first [`COMPACTIONS_MAX`] of these trims whose partitions have no request under way. Returns whether there
-    /// were any.
+    /// Asks for the first [`COMPACTIONS_MAX`] of these trims whose partitions have no request under way.
+    /// Returns whether there were any.
     pub(crate) fn trim(
         &mut self,
         ctx: &mut Context,
@@ -254,7 +261,8 @@ impl Reclaim {
     }
 }
 
-/// Trims the longest change logs until all fit into `bytes_max`, so that a busy partition does not cost a quiet one its changes.
+/// Trims the longest change logs until all fit into `bytes_max`, so that a busy partition does not cost a
+/// quiet one its changes.
 fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
     if replicas.change_log_bytes() > bytes_max {
         let mut sizes: Vec<usize> = replicas.iter().map(|p| p.counted.change_log_bytes).collect();
@@ -266,7 +274,8 @@ fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
 
 /// The highest cap under which sizes, given in ascending order, add up to at most `total` (max-min fairness).
 ///
-/// For example, the sizes 10, 50 and 90 with a total of 100 get the cap 45: the first keeps its 10, and the others share the rest.
+/// For example, the sizes 10, 50 and 90 with a total of 100 get the cap 45: the first keeps its 10, and the
+/// others share the rest.
 pub(crate) fn fair_share(ascending: impl ExactSizeIterator<Item = usize>, total: usize) -> usize {
     let (mut left, count) = (total, ascending.len());
     for (done, size) in ascending.enumerate() {

@@ -67,11 +67,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::expiry::starts::{TtlEvent, event_time_ms};
 use store::{Action, Command, Records};
 
-/// While a TTL or lease is running, the node wakes at least this often. A jump of the clock must not count towards those, and
-/// the node notices a jump only by waking later than it had planned.
+/// While a TTL or lease is running, the node wakes at least this often. A jump of the clock must not count
+/// towards those, and the node notices a jump only by waking later than it had planned.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How much longer a leader waits for a follower's answer if the link to it has a backlog. Otherwise the retransmissions of a
-/// thousand partitions would keep that link full.
+/// How much longer a leader waits for a follower's answer if the link to it has a backlog. Otherwise the
+/// retransmissions of a thousand partitions would keep that link full.
 const FULL_LINK_DELAY: Duration = Duration::from_secs(1);
 
 /// A notification from the replicas to the node's other components.
@@ -81,8 +81,8 @@ pub(crate) enum PartitionNotice {
     NeedsSnapshot(PartitionId, NodeRef),
     /// The partition's membership or leader has changed.
     Changed(PartitionId),
-    /// This member, which is far away, is about to replace a live leader. The gateway then sends its small writes straight to
-    /// it.
+    /// This member, which is far away, is about to replace a live leader. The gateway then sends its small
+    /// writes straight to it.
     Successor(PartitionId, NodeRef),
     /// A partition that this node leads has work for `txn::recovery` (`Partition::needs_survey`).
     Transactions(PartitionId),
@@ -95,8 +95,9 @@ pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
     removed_at: BTreeMap<PartitionId, Index>,
-    /// The logs of *damaged* replicas, which have kept their votes but lost their records, and wait for a snapshot. A replica
-    /// loses its records if they are unreadable on disk, differ from the other replicas, or are dropped to make room.
+    /// The logs of *damaged* replicas, which have kept their votes but lost their records, and wait for a
+    /// snapshot. A replica loses its records if they are unreadable on disk, differ from the other replicas,
+    /// or are dropped to make room.
     pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
     /// The replicas that have not caught up with a leader since the restart.
     recovering: BTreeSet<PartitionId>,
@@ -117,10 +118,11 @@ pub(crate) struct Replicas {
     // Postponed work, and its timers.
     /// The inputs that wait because expensive commands have used up their share of time.
     backlog: Backlog,
-    /// The *handovers*, which are planned changes of leader or membership, with the attempts that wait for their end.
+    /// The *handovers*, which are planned changes of leader or membership, with the attempts that wait for
+    /// their end.
     handovers: Handovers,
-    /// The partitions for the next tick: those led by this node in which a member may lag, and those whose log has old entries
-    /// left to drop.
+    /// The partitions for the next tick: those led by this node in which a member may lag, and those whose
+    /// log has old entries left to drop.
     ticking: BTreeSet<PartitionId>,
     next_tick: Option<Time>,
     /// When the next TTL or lease runs out in each partition that this node leads.
@@ -128,14 +130,15 @@ pub(crate) struct Replicas {
     next_expiry: Option<Time>,
     /// `next_expiry` does not wake the node before this time.
     expiries_paused_until: Time,
-    /// Spreads over time the background work that an entry can leave, such as storing the tombstones of a large deletion.
+    /// Spreads over time the background work that an entry can leave, such as storing the tombstones of a
+    /// large deletion.
     settling: Settling,
     /// When each backup's *pins* are dropped, which are the frozen views of the records that it reads.
     pin_deadlines: BTreeMap<u64, Time>,
     /// What is kept of removed replicas for a while: records with pins, and summaries of their collections.
     former: FormerReplicas,
-    /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and wait to be sent
-    /// together with another entry.
+    /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and
+    /// wait to be sent together with another entry.
     finishes: FinishTimers,
     /// The joint commits that wait for a key or a hold.
     joint: JointQueue,
@@ -147,13 +150,13 @@ pub(crate) struct Replicas {
     usage: ReplicaUsage,
     /// Estimates the free memory of the members that have less than this node.
     smaller_members: SmallerMembers,
-    /// The replicas that may have applied an entry, or gained or lost their leadership. `key_watch::publisher` takes this set
-    /// to find the watches that may have news.
+    /// The replicas that may have applied an entry, or gained or lost their leadership.
+    /// `key_watch::publisher` takes this set to find the watches that may have news.
     pub(crate) stepped: PartitionSet,
     /// The size of the largest write that waits until old revisions or log entries have been freed.
     pub(crate) deferred_bytes: usize,
-    /// The memory that ordinary writes must leave free, so that the built-in service registry can still record which instances
-    /// are healthy. It is updated periodically.
+    /// The memory that ordinary writes must leave free, so that the built-in service registry can still
+    /// record which instances are healthy. It is updated periodically.
     pub(crate) health_room_bytes: usize,
     pub(crate) notices: Vec<PartitionNotice>,
     /// Collects the messages and events of the log that is handling an input. All replicas share it.
@@ -169,7 +172,8 @@ impl Replicas {
         self.all.get_mut(id)
     }
 
-    /// Changes a replica, if there is one. Counts its memory again, and queues its proposals and reads for the next flush.
+    /// Changes a replica, if there is one. Counts its memory again, and queues its proposals and reads for
+    /// the next flush.
     pub(crate) fn change(&mut self, id: PartitionId, change: impl FnOnce(&mut Partition)) {
         let Some(replica) = self.all.get_mut(id) else { return };
         change(replica);
@@ -231,7 +235,8 @@ impl Replicas {
         }
     }
 
-    /// Drops all replicas and fails their pending requests. A node that has stopped for good keeps them on disk.
+    /// Drops all replicas and fails their pending requests. A node that has stopped for good keeps them on
+    /// disk.
     pub(crate) fn clear(&mut self, ctx: &mut Context) {
         if ctx.phase != Phase::Left
             && let Some(journal) = &mut ctx.journal
@@ -244,9 +249,10 @@ impl Replicas {
         *self = Replicas::default();
     }
 
-    /// Installs a complete snapshot from `source`. An existing replica keeps its promises and accepted entries. On a durable
-    /// node, `stream` identifies the snapshot's chunks in the write-ahead log. Returns false if the snapshot is refused. One
-    /// that is no newer than the existing replica is discarded, but does not count as refused.
+    /// Installs a complete snapshot from `source`. An existing replica keeps its promises and accepted
+    /// entries. On a durable node, `stream` identifies the snapshot's chunks in the write-ahead log. Returns
+    /// false if the snapshot is refused. One that is no newer than the existing replica is discarded, but
+    /// does not count as refused.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Context,
@@ -256,9 +262,9 @@ impl Replicas {
         stream: Option<Stream>,
     ) -> bool {
         if self.all.get(id).is_some() || self.damaged.contains_key(&id) {
-            // The replica is about to become a copy of `source`. The node's own record on disk lists the replicas that are no
-            // copies, since only those count as separate evidence when replicas are compared. `store_node` writes that record
-            // again, in the same batch as the new records.
+            // The replica is about to become a copy of `source`. The node's own record on disk lists the
+            // replicas that are no copies, since only those count as separate evidence when replicas are
+            // compared. `store_node` writes that record again, in the same batch as the new records.
             ctx.store_node();
         }
         // A damaged replica whose log has decided entries beyond the snapshot has to apply those again.
@@ -287,8 +293,8 @@ impl Replicas {
                 true
             }
         };
-        // The chunks are in the write-ahead log already. The checkpoint record makes them the replica's stored state, and
-        // `written_in` remembers the batch that has this record.
+        // The chunks are in the write-ahead log already. The checkpoint record makes them the replica's
+        // stored state, and `written_in` remembers the batch that has this record.
         if is_installed
             && let Some(stream) = stream
             && let Some(journal) = &mut ctx.journal
@@ -301,8 +307,8 @@ impl Replicas {
         true
     }
 
-    /// Creates a replica from the snapshot that `source` has sent. If a damaged replica has left its log, the new one continues
-    /// that log, and so keeps its votes.
+    /// Creates a replica from the snapshot that `source` has sent. If a damaged replica has left its log, the
+    /// new one continues that log, and so keeps its votes.
     fn create_from_snapshot(
         &mut self,
         ctx: &mut Context,
@@ -326,11 +332,12 @@ impl Replicas {
         self.schedule_election(ctx, id, ElectionDelay::Random);
     }
 
-    /// Restarts a partition that has lost its quorum, with this node as only member. It keeps the local replica's data, if
-    /// there is any. Returns the number of keys.
+    /// Restarts a partition that has lost its quorum, with this node as only member. It keeps the local
+    /// replica's data, if there is any. Returns the number of keys.
     ///
-    /// The log continues after `start_index`, and the versions of values after `version`. The two are separate because a
-    /// value's version is the index of the entry that wrote it plus an offset (`version_at`).
+    /// The log continues after `start_index`, and the versions of values after `version`. The two are
+    /// separate because a value's version is the index of the entry that wrote it plus an offset
+    /// (`version_at`).
     pub(crate) fn force_recover(
         &mut self,
         ctx: &mut Context,
@@ -342,8 +349,8 @@ impl Replicas {
         if let Some(replica) = self.remove(ctx, id) {
             let undecided = self.possibly_decided(&replica);
             records = replica.records;
-            // The records may be collecting the written keys for secondary indexes. The new replica has none, so that is turned
-            // off.
+            // The records may be collecting the written keys for secondary indexes. The new replica has none,
+            // so that is turned off.
             let collects_written_keys = false;
             records.report_replaced(collects_written_keys);
             // The lost members may have decided these entries, so they are kept.
@@ -381,7 +388,8 @@ impl Replicas {
         Some(replica)
     }
 
-    /// Tells a partition the status of a transaction, which was looked up because the transaction has locks there.
+    /// Tells a partition the status of a transaction, which was looked up because the transaction has locks
+    /// there.
     pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
@@ -417,10 +425,11 @@ impl Replicas {
         }
     }
 
-    /// Handles an attempt that may run now (`admission` puts the others into the backlog). Backups, handovers and finishes get
-    /// special treatment here, and all other attempts go on to `pass_to_leader`.
+    /// Handles an attempt that may run now (`admission` puts the others into the backlog). Backups, handovers
+    /// and finishes get special treatment here, and all other attempts go on to `pass_to_leader`.
     fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
-        // A backup reads its frozen view of the records on the node that made it, which need not lead any more.
+        // A backup reads its frozen view of the records on the node that made it, which need not lead any
+        // more.
         if let PartitionOp::Backup(backup_op) = &op
             && self.on_pin_operation(ctx, id, caller, backup_op)
         {
@@ -429,7 +438,8 @@ impl Replicas {
         if self.awaits_handover(ctx, id, &op) {
             return self.hold_for_handover(id, caller, op);
         }
-        // A committed transaction's finish, the entry that releases its locks, may wait to share a message with the next entry.
+        // A committed transaction's finish, the entry that releases its locks, may wait to share a message
+        // with the next entry.
         if let PartitionOp::FinishTx(tx, is_committed) = op
             && is_committed
             && self.defer_finish(ctx, id, caller, (tx, None))
@@ -440,7 +450,8 @@ impl Replicas {
         {
             return;
         }
-        // This operation could run into the locks that deferred finishes have yet to release, so those are proposed first.
+        // This operation could run into the locks that deferred finishes have yet to release, so those are
+        // proposed first.
         if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
             self.change(id, |replica| replica.propose_finishes(ctx));
         }
@@ -450,8 +461,9 @@ impl Replicas {
         self.pass_to_leader(ctx, id, caller, op);
     }
 
-    /// Passes an attempt to the local replica, and queues the resulting entry or read for the next flush. Rejects the attempt
-    /// instead if this node does not lead the partition, or if `admit` refuses the write for lack of memory or quota.
+    /// Passes an attempt to the local replica, and queues the resulting entry or read for the next flush.
+    /// Rejects the attempt instead if this node does not lead the partition, or if `admit` refuses the write
+    /// for lack of memory or quota.
     fn pass_to_leader(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
@@ -477,7 +489,8 @@ impl Replicas {
                     self.flush_queue.reading.push(id);
                 }
                 if replica.has_unsent {
-                    // A backup makes writes wait for a moment. If this read has ended that wait, those writes were just proposed.
+                    // A backup makes writes wait for a moment. If this read has ended that wait, those writes
+                    // were just proposed.
                     self.flush_queue.proposed.push(id);
                 }
             }
@@ -485,7 +498,8 @@ impl Replicas {
                 // The attempt may have left background work: sending a large revision to a watcher.
                 self.usage.note_unsettled(replica);
                 if replica.has_unsent {
-                    // The attempt needed no entry of its own, but may have caused the deferred finishes to be proposed.
+                    // The attempt needed no entry of its own, but may have caused the deferred finishes to be
+                    // proposed.
                     self.flush_queue.proposed.push(id);
                 }
             }
@@ -504,12 +518,13 @@ impl Replicas {
     /// The node to which a gateway is redirected when this one does not lead the partition.
     fn likely_leader(&self, ctx: &Context, id: PartitionId) -> Option<NodeRef> {
         let Some(replica) = self.all.get(id) else {
-            // Without a replica, a leader's own hint is best, then a gossiped claim to lead, and last a guess from the placement.
+            // Without a replica, a leader's own hint is best, then a gossiped claim to lead, and last a guess
+            // from the placement.
             let known = self.hinted_leader(ctx, id).or_else(|| ctx.claimant(id));
             return known.or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
         };
-        // Name only a live leader, and make no guess. Members without a leader would otherwise redirect the gateway to each
-        // other in a loop, without backoff.
+        // Name only a live leader, and make no guess. Members without a leader would otherwise redirect the
+        // gateway to each other in a loop, without backoff.
         let leader = replica.log.leader().filter(|leader| ctx.member(leader.id).is_live());
         // A replica that is not a member yet gets no `Accept`, so only a hint can tell it who leads.
         if leader.is_none() && !replica.log.is_member(&ctx.process) {
@@ -580,7 +595,8 @@ impl Replicas {
         if id.is_shared_log() && !self.admit_to_shared(ctx, id, &mut message) {
             return;
         }
-        // These two messages announce a change of leader, which the node prepares for before the log handles them.
+        // These two messages announce a change of leader, which the node prepares for before the log handles
+        // them.
         if matches!(message.body, paxos::PaxosBody::TransferLeadership) {
             self.begin_handover(ctx, id);
         } else if let paxos::PaxosBody::Prepare { ballot, .. } = message.body {
@@ -591,8 +607,8 @@ impl Replicas {
             Some(replica) if replica.is_stopped => {}
             Some(replica) => replica.log.handle(&mut ctx.process, from, message, out),
             None => {
-                // There is no replica here. If the message shows that there should be one, or the replica is damaged, the node
-                // asks the sender for a snapshot.
+                // There is no replica here. If the message shows that there should be one, or the replica is
+                // damaged, the node asks the sender for a snapshot.
                 let removed_at = self.removed_at.get(&id).copied().unwrap_or(0);
                 if message.requires_replica(removed_at) || self.damaged.contains_key(&id) {
                     self.notices.push(PartitionNotice::NeedsSnapshot(id, from));
@@ -627,11 +643,13 @@ impl Replicas {
             // If the log has unwritten votes or state, the journal lists the replica for writing.
             persistence::track(journal, replica);
         }
-        // A replica has recovered once it has caught up with a leader, or is no member and so has none to catch up with.
+        // A replica has recovered once it has caught up with a leader, or is no member and so has none to
+        // catch up with.
         if !self.recovering.is_empty() && (replica.log.is_current() || !replica.log.is_member(&ctx.process)) {
             self.recovering.remove(&id);
         }
-        // The input may have been a follower's vote, which confirms the leader just as a reply to a leadership check does.
+        // The input may have been a follower's vote, which confirms the leader just as a reply to a
+        // leadership check does.
         replica.answer_reads(ctx);
         replica.limit_log(&ctx.config, &self.usage);
         let awaits_first_entry = replica.log.is_leader() && !replica.log.is_serving();
@@ -654,7 +672,8 @@ impl Replicas {
         self.schedule_expiry(ctx, id);
     }
 
-    /// Stops a replica that has violated an invariant. A panic instead would kill every node that applies the same command.
+    /// Stops a replica that has violated an invariant. A panic instead would kill every node that applies the
+    /// same command.
     fn stop(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(replica) = self.all.get_mut(id) else { return };
         // The violation stays, so it is reported only the first time.
@@ -666,12 +685,13 @@ impl Replicas {
         if !core::mem::replace(&mut replica.is_stopped, true) && replica.log.shared_log().is_some() {
             self.sharing.tend_at(ctx.now);
         }
-        // The replica neither leads nor follows from now on. What these calls put into the outbox is dropped below (invariant
-        // 4).
+        // The replica neither leads nor follows from now on. What these calls put into the outbox is dropped
+        // below (invariant 4).
         replica.log.resign(&mut self.out);
         replica.log.suspect_leader(&mut self.out);
         replica.fail_pending(ctx);
-        // The replica may still be written to disk as a snapshot, which needs every decided entry to be applied.
+        // The replica may still be written to disk as a snapshot, which needs every decided entry to be
+        // applied.
         replica.replay_decided();
         self.out = Outbox::default();
         self.recovering.remove(&id);
@@ -716,8 +736,8 @@ impl Replicas {
         // `led_until` is when this node's last term ended, and lies in the far future during a term.
         replica.led_until = Some(Time(u64::MAX));
         replica.start_expiry(ctx);
-        // An operator may have repaired a member's damaged data directory, which can lose the end of the log. The versions of
-        // values then skip ahead to `first`, so that none of the lost ones is used again.
+        // An operator may have repaired a member's damaged data directory, which can lose the end of the log.
+        // The versions of values then skip ahead to `first`, so that none of the lost ones is used again.
         let version = replica.records.version_at(replica.log.chosen());
         if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes, version)
             && version < first
@@ -770,8 +790,8 @@ impl Replicas {
         if self.next_tick.is_some_and(|at| at <= now) {
             self.tick_all(ctx);
         }
-        // To save messages, a leadership check may go to just a quorum (a *thrifty* check). If that is overdue, all members are
-        // asked.
+        // To save messages, a leadership check may go to just a quorum (a *thrifty* check). If that is
+        // overdue, all members are asked.
         self.retry_thrifty_check(ctx);
         if self.sharing.next_tending.is_some_and(|at| at <= now) {
             self.tend_shared_logs(ctx);
@@ -793,8 +813,8 @@ impl Replicas {
         self.next_election = self.elections.values().min().copied();
     }
 
-    /// Campaigns in a partition whose election is due, unless this node reaches no quorum, a large message is still in transit,
-    /// or it could not win now, for example because its disk has stalled.
+    /// Campaigns in a partition whose election is due, unless this node reaches no quorum, a large message is
+    /// still in transit, or it could not win now, for example because its disk has stalled.
     fn campaign_or_postpone(&mut self, ctx: &mut Context, id: PartitionId) {
         if self.is_dormant(id) {
             return self.end_election(id);
@@ -831,8 +851,8 @@ impl Replicas {
             self.tick(ctx, id);
         }
         self.answer_reads(ctx);
-        // These reads are still unconfirmed, so their leadership check may be lost. The votes for an empty `Accept` confirm them
-        // too.
+        // These reads are still unconfirmed, so their leadership check may be lost. The votes for an empty
+        // `Accept` confirm them too.
         for id in self.deciding_logs(self.flush_queue.reading.clone()) {
             self.drive(ctx, id, |replica, ctx, out| replica.log.send_empty_accepts(&ctx.process, out));
         }
@@ -841,13 +861,15 @@ impl Replicas {
         }
     }
 
-    /// Lets a leader's log retransmit to its lagging members, and keeps the partition ticking while there are any.
+    /// Lets a leader's log retransmit to its lagging members, and keeps the partition ticking while there are
+    /// any.
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
         let out = prepare_outbox(&mut self.out, ctx);
         if let Some(replica) = self.all.get_mut(id) {
             let has_sent = core::mem::take(&mut replica.sent_since_tick);
-            // A lagging member reports its gap by itself when it gets a new entry, so the tick is skipped if entries were sent.
-            // That does not work for a *waiting* follower, to which the leader sends no new entries for now.
+            // A lagging member reports its gap by itself when it gets a new entry, so the tick is skipped if
+            // entries were sent. That does not work for a *waiting* follower, to which the leader sends no
+            // new entries for now.
             let is_skipped = has_sent && !replica.log.has_waiting_follower();
             let needs_next_tick = is_skipped
                 || replica.log.tick_with_delays(&ctx.process, |follower| answer_ticks(ctx, follower), out);
@@ -856,8 +878,9 @@ impl Replicas {
             }
         }
         if let Some(journal) = &mut ctx.journal {
-            // The index of the last decided entry is written lazily, with the partition's next entries. But the log is
-            // truncated only once that index is on disk, so `is_lazy_due` makes the next batch include such lazy state.
+            // The index of the last decided entry is written lazily, with the partition's next entries. But
+            // the log is truncated only once that index is on disk, so `is_lazy_due` makes the next batch
+            // include such lazy state.
             journal.is_lazy_due |= self.all.get(id).is_some_and(|replica| replica.log.has_unwritten_state());
         }
         self.process_outputs(ctx, id);
@@ -899,8 +922,8 @@ impl Replicas {
     }
 }
 
-/// Accounts for the bytes that expensive commands, such as patches, have processed. Those count against the node's share of time
-/// for such work, and towards the time that a replay after a restart would take.
+/// Accounts for the bytes that expensive commands, such as patches, have processed. Those count against the
+/// node's share of time for such work, and towards the time that a replay after a restart would take.
 fn charge_work(ctx: &mut Context, backlog: &mut Backlog, id: PartitionId, work_bytes: usize) {
     ctx.totals.work_bytes += ring::to_u64(work_bytes);
     backlog.charge(&ctx.config, ctx.now, work_bytes);
@@ -909,7 +932,8 @@ fn charge_work(ctx: &mut Context, backlog: &mut Backlog, id: PartitionId, work_b
     }
 }
 
-/// Lets the node learn from a replica whether a backup is being restored into the ring, and whether the ring has any data.
+/// Lets the node learn from a replica whether a backup is being restored into the ring, and whether the ring
+/// has any data.
 #[inline]
 fn note_ring_contents(ctx: &mut Context, replica: &Partition) {
     ctx.restore_wait.observe(replica.records.restore_state(), || replica.records.is_in_use());
@@ -918,8 +942,9 @@ fn note_ring_contents(ctx: &mut Context, replica: &Partition) {
     }
 }
 
-/// Whether an election should wait for a large Paxos message that is being sent or received, because no quorum exists without
-/// the members at the other end. A new ballot would queue behind that message, and then repeat it.
+/// Whether an election should wait for a large Paxos message that is being sent or received, because no
+/// quorum exists without the members at the other end. A new ballot would queue behind that message, and then
+/// repeat it.
 fn awaits_transit(ctx: &Context, replica: &Partition) -> bool {
     let is_busy = |id| {
         ctx.links.is_sending(id, Lane::Log(replica.id)) || ctx.links.is_arriving(id, Lane::Log(replica.id))
@@ -928,14 +953,16 @@ fn awaits_transit(ctx: &Context, replica: &Partition) -> bool {
         && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).votes(Vote::Possibly) && !is_busy(id))
 }
 
-/// How many ticks of a leader the answer of a follower may take: one and a half round trips, and longer on a full link.
+/// How many ticks of a leader the answer of a follower may take: one and a half round trips, and longer on a
+/// full link.
 fn answer_ticks(ctx: &Context, id: NodeId) -> u32 {
     let delay =
         ctx.round_trip(id) * 3 / 2 + if ctx.is_link_full(id) { FULL_LINK_DELAY } else { Duration::ZERO };
     u32::try_from(delay.as_micros() / ctx.config.leader_tick_interval.as_micros().max(1)).unwrap_or(u32::MAX)
 }
 
-/// Prepares the outbox that all replicas share for one input. [`Replicas::process_outputs`] must empty it before the next.
+/// Prepares the outbox that all replicas share for one input. [`Replicas::process_outputs`] must empty it
+/// before the next.
 #[inline]
 fn prepare_outbox<'a>(out: &'a mut Outbox<Command>, ctx: &Context) -> &'a mut Outbox<Command> {
     out.limits = ctx.config.message_limits();

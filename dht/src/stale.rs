@@ -43,17 +43,18 @@ use std::collections::{BTreeMap, BTreeSet};
 const HEDGE_DELAY: Duration = Duration::from_millis(15);
 /// How long a read that prefers a current answer waits for its linearizable read alone.
 const CURRENT_WAIT: Duration = Duration::from_millis(30);
-/// Such a read skips that wait if the local replica's age exceeds this many intervals between its freshness checks, because the
-/// partition then seems to have no quorum.
+/// Such a read skips that wait if the local replica's age exceeds this many intervals between its freshness
+/// checks, because the partition then seems to have no quorum.
 const MISSED_CHECKS_MAX: u32 = 3;
-/// The most members outside the target placement that are asked. They may have a replica, because a partition without a quorum
-/// cannot move to its target.
+/// The most members outside the target placement that are asked. They may have a replica, because a partition
+/// without a quorum cannot move to its target.
 const OTHER_MEMBERS_MAX: usize = 16;
 
 /// Whom a read has started to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// No replica yet. Every read starts here, but only one that prefers a current answer stays, and asks the leader alone.
+    /// No replica yet. Every read starts here, but only one that prefers a current answer stays, and asks the
+    /// leader alone.
     BeforeReplicas,
     /// The local replica, and then the nodes that should have one.
     Replicas,
@@ -120,8 +121,8 @@ fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
         }
     }
     all.reverse();
-    // Round trips count in whole hedge delays, so that small differences keep the order from above. The sort puts the
-    // responsive and near nodes last.
+    // Round trips count in whole hedge delays, so that small differences keep the order from above. The sort
+    // puts the responsive and near nodes last.
     let distance = |id| node.ctx.round_trip(id).as_micros() / HEDGE_DELAY.as_micros();
     all.sort_by_key(|n| (node.ctx.member(n.id).is_responsive(), Reverse(distance(n.id))));
     all
@@ -156,7 +157,8 @@ impl PendingRead {
             StaleTarget::Leases(collection) => GatewayOp::Query(collection, Query::Leases),
             StaleTarget::Page(collection, range, budget) => {
                 let query = Query::Page(range, budget);
-                // A follower read gets only the checksum of a large page from the leader, and the data from the local replica.
+                // A follower read gets only the checksum of a large page from the leader, and the data from
+                // the local replica.
                 match node
                     .replicas
                     .get(self.partition)
@@ -184,8 +186,8 @@ impl PendingRead {
         None
     }
 
-    /// Asks the next source, and sets the time of the step after that. Returns the client's reply if the local replica has
-    /// answered, and `None` if the read has to wait.
+    /// Asks the next source, and sets the time of the step after that. Returns the client's reply if the
+    /// local replica has answered, and `None` if the read has to wait.
     fn advance(&mut self, node: &mut Components<'_>) -> Option<Reply> {
         if self.stage == Stage::BeforeReplicas {
             let (partition, age_max) = (self.partition, self.staleness.age_max);
@@ -229,8 +231,9 @@ impl PendingRead {
         others.into_iter().for_each(|other| self.ask(ctx, other));
     }
 
-    /// Limits the wait when only the linearizable read is left. That read gets very little time if no other node is live.
-    /// Otherwise it has until the next wakeup, or until the full deadline if the client prefers a current answer.
+    /// Limits the wait when only the linearizable read is left. That read gets very little time if no other
+    /// node is live. Otherwise it has until the next wakeup, or until the full deadline if the client prefers
+    /// a current answer.
     fn shorten_deadline(&mut self, ctx: &Context) {
         let is_alone = ctx.live_members().all(|m| m.node.id == ctx.me.id);
         if is_alone {
@@ -240,7 +243,8 @@ impl PendingRead {
         }
     }
 
-    /// The error of a read that has run out of time. It is `TooStale` only if the age of the replicas was the obstacle.
+    /// The error of a read that has run out of time. It is `TooStale` only if the age of the replicas was the
+    /// obstacle.
     fn failure(&self, now: Time) -> Failure {
         match self.staleness.age_max {
             Some(age_max) if self.has_found_too_old && self.age_min.is_none_or(|age| age > age_max) => {
@@ -299,7 +303,8 @@ impl StaleReads {
         Some(read)
     }
 
-    /// With a `reply`, sends it and cancels the linearizable read. Without one, keeps the read until its next wakeup.
+    /// With a `reply`, sends it and cancels the linearizable read. Without one, keeps the read until its next
+    /// wakeup.
     fn keep_or_finish(&mut self, node: &mut Components<'_>, mut read: PendingRead, reply: Option<Reply>) {
         let Some(reply) = reply else {
             read.wake_at = read.wake_at.min(read.deadline);

@@ -58,10 +58,12 @@ fn may_be_up(ctx: &Context, node: NodeId) -> bool {
     ctx.member(node).votes(Vote::Possibly)
 }
 
-/// The part of a page's budget for a node that reads `part` of `whole` partitions or keys: 5/4 of its proportional share, and a
-/// margin. Keys are not spread evenly, and the merged page has to end where the first node has run out of budget.
+/// The part of a page's budget for a node that reads `part` of `whole` partitions or keys: 5/4 of its
+/// proportional share, and a margin. Keys are not spread evenly, and the merged page has to end where the
+/// first node has run out of budget.
 ///
-/// For example, of a page of 1,000 keys, a node that reads 16 of 64 partitions may return 250 * 5/4 + 32 = 344.
+/// For example, of a page of 1,000 keys, a node that reads 16 of 64 partitions may return 250 * 5/4 +
+/// 32 = 344.
 fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> PageBudget {
     let share =
         |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
@@ -73,9 +75,11 @@ fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> Pag
 #[derive(Debug)]
 struct Asked {
     node: NodeRef,
-    /// The number of its replies so far. A request carries it as its `part`, and the reply repeats it, so a duplicate is ignored.
+    /// The number of its replies so far. A request carries it as its `part`, and the reply repeats it, so a
+    /// duplicate is ignored.
     replies: u32,
-    /// Whether it has yet to reply. If not, its last reply was *unfinished*: it has more partitions to read if it is asked again.
+    /// Whether it has yet to reply. If not, its last reply was *unfinished*: it has more partitions to read
+    /// if it is asked again.
     is_in_flight: bool,
     /// When its request times out, or when it is asked for more partitions.
     wake_at: Time,
@@ -136,9 +140,9 @@ impl PendingSweep {
             keys.retain(|key| partitions.contains(ctx.partition(key)));
             scan.budget = share_of(ctx, scan.budget, keys.len(), whole);
         }
-        // A leader has to confirm that it still leads before it reads, and this count can serve as this node's confirmation. It
-        // rises whenever this node promises a Paxos ballot above one of the receiver's, so an unchanged count means that this
-        // node still follows the receiver.
+        // A leader has to confirm that it still leads before it reads, and this count can serve as this
+        // node's confirmation. It rises whenever this node promises a Paxos ballot above one of the
+        // receiver's, so an unchanged count means that this node still follows the receiver.
         let promise_count = ctx.process.promise_count(node.id);
         let request = ScanRequest { sweep: self.id, part: replies, promise_count, partitions, scan };
         let message = if node.id == ctx.me.id || ctx.ring_has(Capability::Scan) {
@@ -170,7 +174,8 @@ impl PendingSweep {
         }
     }
 
-    /// Decides for each node that is due whether to wait longer, to ask it again, or to give it up by leaving it out of `asked`.
+    /// Decides for each node that is due whether to wait longer, to ask it again, or to give it up by leaving
+    /// it out of `asked`.
     fn retry(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         for (id, asked) in self.asked.extract_if(.., |_, asked| asked.wake_at <= now).collect::<Vec<_>>() {
@@ -181,9 +186,9 @@ impl PendingSweep {
                 // A request or a reply that is still being transmitted gets more time.
                 self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
             } else if was_unfinished || may_have_pins {
-                // A node whose reply was unfinished is asked for more. A silent node is asked again only if it may have a
-                // snapshot's pins, because no other node can stand in for it. Before all were asked, it is given up, and
-                // `proceed` asks all.
+                // A node whose reply was unfinished is asked for more. A silent node is asked again only if
+                // it may have a snapshot's pins, because no other node can stand in for it. Before all were
+                // asked, it is given up, and `proceed` asks all.
                 self.ask(ctx, asked.node, asked.replies, self.missing.clone());
             }
         }
@@ -192,8 +197,8 @@ impl PendingSweep {
     /// Merges the reply to the latest request to `from`, and notes whether to ask that node again.
     fn add_reply(&mut self, ctx: &Context, from: NodeRef, reply: ScanReply) {
         let has_progress = !reply.partitions.is_empty();
-        // Two successive leaders may both have read a partition. A reply has only one count for all its partitions, so it is
-        // ignored as a whole if any of them was counted already (invariant 4).
+        // Two successive leaders may both have read a partition. A reply has only one count for all its
+        // partitions, so it is ignored as a whole if any of them was counted already (invariant 4).
         let is_double_count = self.merge.scan().shows.has_sums()
             && reply.partitions.iter().any(|id| !self.missing.contains(id));
         if has_progress && !is_double_count {
@@ -237,7 +242,8 @@ impl PendingSweep {
             // No node that answers has the pins of the missing partitions.
             return Reply::ClientSnapshot(ClientSnapshotReply::Lost);
         }
-        // The deadline has passed. A node that has replied before, or is replying now, is reachable and only slow.
+        // The deadline has passed. A node that has replied before, or is replying now, is reachable and only
+        // slow.
         let is_slow = |asked: &Asked| asked.replies > 0 || ctx.links.is_reply_arriving(asked.node.id);
         if self.asked.values().any(is_slow) {
             Reply::Failed(Failure::Busy)
@@ -247,7 +253,8 @@ impl PendingSweep {
     }
 }
 
-/// Groups partitions by the node that probably leads them: the last known `leader`, or else the member that would lead best.
+/// Groups partitions by the node that probably leads them: the last known `leader`, or else the member that
+/// would lead best.
 fn group_by_leader(
     ctx: &Context,
     partitions: &PartitionSet,
@@ -281,8 +288,8 @@ impl Sweeps {
             return caller.reply(ctx, Reply::Failed(Failure::Busy));
         }
         scan.budget = limited(ctx, scan.budget);
-        // Names need only their own partitions, whose likely leaders are asked first. For any other scan, `proceed`
-        // asks all members.
+        // Names need only their own partitions, whose likely leaders are asked first. For any other scan,
+        // `proceed` asks all members.
         let (named, next): (Option<PartitionSet>, _) = match &mut scan.space {
             ScanSpace::Named(keys) => {
                 // The page ends at the first key whose name does not fit.
@@ -315,9 +322,11 @@ impl Sweeps {
         self.proceed(ctx, sweep);
     }
 
-    /// Replies if the sweep is complete, has no node left to ask or has timed out. Otherwise it keeps the sweep pending.
+    /// Replies if the sweep is complete, has no node left to ask or has timed out. Otherwise it keeps the
+    /// sweep pending.
     fn proceed(&mut self, ctx: &mut Context, mut sweep: PendingSweep) {
-        // Either no node was asked yet, or the likely leaders of the named keys have not covered all partitions.
+        // Either no node was asked yet, or the likely leaders of the named keys have not covered all
+        // partitions.
         if !sweep.missing.is_empty() && sweep.asked.is_empty() && !sweep.has_asked_all {
             // A late reply to a request for fewer partitions must not count for this one.
             sweep.id = ctx.next_id();

@@ -101,8 +101,8 @@ struct TxJob {
     coordinator: Box<Coordinator>,
     /// `None` once it has been answered or passed on to the next run.
     client: Option<TxClient>,
-    /// An *inquiry* holds back the reply "not applied" until a partition has checked that no other copy of the commit was
-    /// applied. The coordinator releases its locks meanwhile.
+    /// An *inquiry* holds back the reply "not applied" until a partition has checked that no other copy of
+    /// the commit was applied. The coordinator releases its locks meanwhile.
     inquiry: Option<Box<Inquiry>>,
     /// Tells the leaders that the job is not stuck, so that they do not abort it for holding locks.
     progress: Progress,
@@ -132,7 +132,8 @@ pub(crate) struct Transactions {
     quota: Quota,
     /// The large runs that wait for room in the quota, by the time at which they are refused.
     waiting: BTreeMap<(Time, RequestId), Run>,
-    /// A call that was read from its socket by this time may have been sent before a long stall, and so is suspected of being old.
+    /// A call that was read from its socket by this time may have been sent before a long stall, and so is
+    /// suspected of being old.
     suspect_until: Option<Time>,
     /// The timers, by their time and a serial number.
     wakeups: BTreeMap<(Time, u64), TxWakeup>,
@@ -156,16 +157,18 @@ impl Transactions {
         self.quota.core = usage;
     }
 
-    /// Notes that this node has not run for the time `stalled`. After a long stall, commits with ids are ended (invariant 3).
+    /// Notes that this node has not run for the time `stalled`. After a long stall, commits with ids are
+    /// ended (invariant 3).
     pub(crate) fn on_stall(&mut self, ctx: &mut Context, gateway: &mut Gateway, stalled: Duration) {
         let retention = ctx.config.commit_id_retention;
-        // This stall began before `suspect_until`, so the calls from before the last long stall may still be unread in their
-        // sockets. Even a short stall then renews the suspicion.
+        // This stall began before `suspect_until`, so the calls from before the last long stall may still be
+        // unread in their sockets. Even a short stall then renews the suspicion.
         let is_continued = self.suspect_until.is_some_and(|until| ctx.now <= until + stalled);
         if is_continued || stalled >= retention / LONG_STALL_DIVISOR {
             self.suspect_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
-            // The commits at the gateway passed the check in `submit` before this stall. They cannot be left to time out: a
-            // reply that has waited in a socket could make the gateway send them again before their timers fire.
+            // The commits at the gateway passed the check in `submit` before this stall. They cannot be left
+            // to time out: a reply that has waited in a socket could make the gateway send them again before
+            // their timers fire.
             gateway.end_commits_with_ids(ctx);
         }
     }
@@ -188,7 +191,8 @@ impl Transactions {
         for step in &mut request.steps {
             step.change = step.change.take().map(store::Change::into_safe_update);
         }
-        // `complete_commit` fills in the log position of invariant 3 for a commit that needs one, and refuses an unusable one.
+        // `complete_commit` fills in the log position of invariant 3 for a commit that needs one, and refuses
+        // an unusable one.
         if let Some(failure) = admission::check(ctx, &request) {
             return ctx.reply(id, Reply::Failed(failure));
         } else if let Some(refusal) = admission::complete_commit(ctx, &mut request) {
@@ -219,8 +223,8 @@ impl Transactions {
         };
         self.jobs.insert(self.last_job, job);
         self.process_outputs(ctx, gateway, self.last_job);
-        // The sessions open while the keys are read. They are requested after the reads, because opening one takes a log
-        // entry, and a read that arrived behind that entry would wait for it.
+        // The sessions open while the keys are read. They are requested after the reads, because opening one
+        // takes a log entry, and a read that arrived behind that entry would wait for it.
         gateway.open_sessions(ctx, &sessions);
     }
 
@@ -234,8 +238,8 @@ impl Transactions {
         result: OperationResult,
     ) {
         let Some(job) = self.jobs.get_mut(&job_id) else { return };
-        // The ages of calls (invariant 2) come from a logical clock. It catches up with the latest time that the partition has
-        // seen, so that the ages from different nodes are comparable.
+        // The ages of calls (invariant 2) come from a logical clock. It catches up with the latest time that
+        // the partition has seen, so that the ages from different nodes are comparable.
         if let Some(evaluated) = applied(&result).and_then(CommandResult::evaluated) {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
@@ -309,7 +313,8 @@ impl Transactions {
                 CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, job_id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, job_id, keys),
                 CoordinatorOutput::Restart => {
-                    // The run has met no conflict, but has to be repeated in another way, so there is no backoff.
+                    // The run has met no conflict, but has to be repeated in another way, so there is no
+                    // backoff.
                     let new_conflicts = 0;
                     self.schedule_run(ctx, job_id, ctx.now, new_conflicts);
                 }
@@ -330,17 +335,20 @@ impl Transactions {
         mut operation: GatewayOp,
     ) {
         if let GatewayOp::FinishTx { is_deferrable, .. } = &mut operation {
-            // `FinishTx` releases the locks. If it is deferrable, the leader may delay it until it has another entry to
-            // replicate. The job keeps its charge for that long, so this is allowed only under a light load.
+            // `FinishTx` releases the locks. If it is deferrable, the leader may delay it until it has
+            // another entry to replicate. The job keeps its charge for that long, so this is allowed only
+            // under a light load.
             *is_deferrable &= self.is_half_free(ctx);
         }
         let Some(job) = self.jobs.get_mut(&job_id) else { return };
-        // Invariant 3. The failure is `Stalled` and not overload, because generated gRPC clients do not retry after overload.
+        // Invariant 3. The failure is `Stalled` and not overload, because generated gRPC clients do not retry
+        // after overload.
         if self.suspect_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {
             return job.coordinator.fail(Failure::Stalled);
         }
-        // A *transfer* is an operation that is slow because of its size, and progress has to be reported while it lasts.
-        // Without locks that is needless: the job blocks no other, and no leader would abort it.
+        // A *transfer* is an operation that is slow because of its size, and progress has to be reported
+        // while it lasts. Without locks that is needless: the job blocks no other, and no leader would abort
+        // it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
         let reserves = operation.reserves();
         let op_id = gateway.begin(ctx, Waiter::Coordinator(job_id, op_index), partition, operation);
@@ -361,8 +369,8 @@ impl Transactions {
         self.quota.is_half_free(ctx) && 2 * self.jobs.len() <= ctx.config.transactions_max
     }
 
-    /// Gives a job the transaction id that its locks will carry. It waits until all its sessions are open, so that it takes no
-    /// lock while a partition is unavailable.
+    /// Gives a job the transaction id that its locks will carry. It waits until all its sessions are open, so
+    /// that it takes no lock while a partition is unavailable.
     fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, job_id: JobId) {
         let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&job_id) else {
             return;
@@ -371,7 +379,8 @@ impl Transactions {
         let are_open = gateway.open_sessions(ctx, &coordinator.sessions());
         let tx = if are_open { gateway.allocate_tx_id(coordinator.decider()) } else { None };
         if let Some(tx) = tx {
-            // Before it takes locks, the coordinator need not probe a decider that has just shown to have a quorum.
+            // Before it takes locks, the coordinator need not probe a decider that has just shown to have a
+            // quorum.
             coordinator.on_id_allocated(tx, gateway.has_just_answered(ctx, tx.partition));
         } else if waited < ctx.config.operation_deadline {
             self.wake_at(
@@ -398,8 +407,9 @@ impl Transactions {
             let call = &coordinator.call().request;
             self.reports.extend(recorder.report(began, ctx.now, call, coordinator.log(), &reply));
         }
-        // After a conflict, a transaction *reserves* its keys: younger writers queue behind it, and its `turn` is its place in
-        // those queues. It keeps the keys only after the reply `Open`, which means that its commit is still to come.
+        // After a conflict, a transaction *reserves* its keys: younger writers queue behind it, and its
+        // `turn` is its place in those queues. It keeps the keys only after the reply `Open`, which means
+        // that its commit is still to come.
         if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {
             reservations::release(ctx, gateway, &coordinator.call().request, coordinator.call().turn);
         }
@@ -416,8 +426,9 @@ impl Transactions {
         let has_time = job.client.as_ref().is_some_and(|client| ctx.now.since(client.began) < retry_timeout);
         if has_time {
             let factor = job.coordinator.call().request.conflicts.min(BACKOFF_CONFLICTS_MAX) + 1;
-            // The pause is random, so that two contenders do not meet again in the same order. It scales with `distance`, the
-            // round trip to half of the ring, because the winner needs longer on a slow network.
+            // The pause is random, so that two contenders do not meet again in the same order. It scales with
+            // `distance`, the round trip to half of the ring, because the winner needs longer on a slow
+            // network.
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
             let new_conflicts = 1;
             self.schedule_run(ctx, job_id, ctx.now + pause, new_conflicts);
@@ -476,8 +487,8 @@ impl Transactions {
 
 /// The call for a request that has been accepted. Its age is fixed here, for all its runs (invariant 2).
 fn new_call(ctx: &mut Context, replicas: &Replicas, request: TxRequest) -> TxCall {
-    // Two hints from this node's own replicas: whether several of the keys to read are being written, and which keys have
-    // changed since earlier calls read them.
+    // Two hints from this node's own replicas: whether several of the keys to read are being written, and
+    // which keys have changed since earlier calls read them.
     let is_contended = admission::is_contended(ctx, replicas, &request);
     let overwritten = admission::overwritten_keys(ctx, replicas, &request);
     let shares_log = admission::shares_log(ctx, replicas, &request);
@@ -500,15 +511,16 @@ impl TxJob {
         self.client.as_mut()?.recorder.as_deref_mut()
     }
 
-    /// Whether this job is about to commit with a commit id, although its call may have arrived before a long stall (invariant
-    /// 3). Only this call's arrival counts, so a transaction whose earlier calls came before the stall still commits.
+    /// Whether this job is about to commit with a commit id, although its call may have arrived before a long
+    /// stall (invariant 3). Only this call's arrival counts, so a transaction whose earlier calls came before
+    /// the stall still commits.
     fn may_have_outlived_its_id(&self, suspect_until: Time) -> bool {
         let request = &self.coordinator.call().request;
-        // Invariant 3 exempts two kinds of commits that carry a log position. The first kind has the position and its id in
-        // `request.once`, and so has no id in `op`.
+        // Invariant 3 exempts two kinds of commits that carry a log position. The first kind has the position
+        // and its id in `request.once`, and so has no id in `op`.
         let has_commit_id = request.op.is_some();
-        // The second kind is marked as a retry by its client, and has a *read point*: the position of an earlier read in the
-        // decider.
+        // The second kind is marked as a retry by its client, and has a *read point*: the position of an
+        // earlier read in the decider.
         let is_safe_when_late =
             request.is_retry && request.log.trailer.read_points.contains_key(&self.coordinator.decider());
         // The call was read from its socket at `began - waited`.
@@ -519,8 +531,8 @@ impl TxJob {
             && self.client.as_ref().is_some_and(is_suspect)
     }
 
-    /// Raises the job's charge before it reads large values of this size, and tells the coordinator whether there was room.
-    /// These values replace those of its earlier reads, so the sizes are not added up.
+    /// Raises the job's charge before it reads large values of this size, and tells the coordinator whether
+    /// there was room. These values replace those of its earlier reads, so the sizes are not added up.
     fn reserve_memory(&mut self, ctx: &mut Context, quota: &mut Quota, value_bytes: usize) {
         let mut result = Ok(());
         if value_bytes > self.value_bytes {

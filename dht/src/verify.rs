@@ -55,7 +55,8 @@ pub(crate) struct Verifier {
     pub(crate) disk: DiskChecks,
     /// As a member: the leaders' requests for hashes and lists of items.
     requests: SliceRequests,
-    /// As the node that `kvnode verify` polls: the *surveys*, each of which asks all nodes for their progress.
+    /// As the node that `kvnode verify` polls: the *surveys*, each of which asks all nodes for their
+    /// progress.
     surveys: VerifySurveys,
 }
 
@@ -64,12 +65,14 @@ fn is_active(ctx: &Context) -> bool {
 }
 
 impl Verifier {
-    /// Handles one poll of `kvnode verify`, and replies with the progress. `run` is the same in all polls of one verification.
+    /// Handles one poll of `kvnode verify`, and replies with the progress. `run` is the same in all polls of
+    /// one verification.
     pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, run: u64) {
         self.surveys.begin(ctx, id, run);
     }
 
-    /// Broadcasts an operator's choice of the replica to keep in a dispute, so that it reaches the partition's leader.
+    /// Broadcasts an operator's choice of the replica to keep in a dispute, so that it reaches the
+    /// partition's leader.
     pub(crate) fn on_choice(ctx: &mut Context, id: RequestId, partition: PartitionId, node: NodeId) {
         Alarms::announce(ctx, &VerifyMessage::Keep { partition, node });
         ctx.reply(id, Reply::Ok);
@@ -100,7 +103,8 @@ impl Verifier {
             VerifyMessage::Listed { round, listing } => {
                 self.comparisons.on_listed(ctx, from.id, round, listing)
             }
-            // The leader has found copies at this node to be right, so they count as witnesses of their own from now on.
+            // The leader has found copies at this node to be right, so they count as witnesses of their own
+            // from now on.
             VerifyMessage::Confirmed(rounds) => member::on_confirmed(ctx, replicas, from.id, &rounds),
             VerifyMessage::Report(report) => self.alarms.on_report(ctx, report),
             VerifyMessage::Verdict(verdict) => self.alarms.on_verdict(ctx, replicas, from.id, verdict),
@@ -112,11 +116,12 @@ impl Verifier {
             VerifyMessage::Disputed(partitions) => {
                 self.alarms.on_disputes(ctx, replicas, from.id, &partitions)
             }
-            // `kvnode verify` asks for this node's progress. Only checks that began after this node first heard of the run
-            // count.
+            // `kvnode verify` asks for this node's progress. Only checks that began after this node first
+            // heard of the run count.
             VerifyMessage::Survey { survey, run } => {
                 let since = self.surveys.start_of(ctx.now, run);
-                // Only a node with a data directory has files to check. `journal` is the state of its write-ahead log.
+                // Only a node with a data directory has files to check. `journal` is the state of its
+                // write-ahead log.
                 if ctx.journal.is_some() {
                     let state = self.disk.demand(ctx, since);
                     ctx.send(from, VerifyMessage::DiskProgress { survey, state }.into());

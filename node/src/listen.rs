@@ -114,7 +114,8 @@ fn is_example(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_documentation())
 }
 
-/// The address that the route to `seed` selects instead of `bound`, if that changes before `serving` completes.
+/// The address that the route to `seed` selects instead of `bound`, if that changes before `serving`
+/// completes.
 pub(crate) async fn better_address(
     bound: IpAddr,
     seed: SocketAddr,

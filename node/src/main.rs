@@ -2,11 +2,13 @@
 
 use std::process::ExitCode;
 
-/// Nodes often free memory on another thread than the one that allocated it. The system allocator is slow at that.
+/// Nodes often free memory on another thread than the one that allocated it. The system allocator is slow at
+/// that.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A node that has lost a thread or a task must not go on serving. The profile that is shared with the tests cannot set `panic = "abort"`.
+/// A node that has lost a thread or a task must not go on serving. The profile that is shared with the tests
+/// cannot set `panic = "abort"`.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

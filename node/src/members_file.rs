@@ -28,8 +28,8 @@ use tracing::info;
 
 /// One running member is enough to return to a ring, and a restarted node asks all that it remembers.
 const MEMBERS_MAX: usize = 8;
-/// How long a node that has left in good order waits for silent members. They may have been stopped after it, and be started
-/// only once it is ready. This is less than the default of `--join-timeout`.
+/// How long a node that has left in good order waits for silent members. They may have been stopped after it,
+/// and be started only once it is ready. This is less than the default of `--join-timeout`.
 const TIMEOUT_AFTER_LEAVING: Duration = Duration::from_secs(30);
 /// The least time between two updates.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);

@@ -58,7 +58,8 @@ use tracing::{info, warn};
 const CALLS_WAITING_MAX: usize = 4096;
 /// Events that wait to be logged.
 const EVENTS_WAITING_MAX: usize = 4096;
-/// The probation of a node whose former ring may be distant: that ring has to connect, shake hands and send its probe.
+/// The probation of a node whose former ring may be distant: that ring has to connect, shake hands and send
+/// its probe.
 const DISTANT_PROBATION: Duration = Duration::from_secs(4);
 
 /// How a node ended.
@@ -66,7 +67,8 @@ const DISTANT_PROBATION: Duration = Duration::from_secs(4);
 pub enum RunOutcome {
     /// Exit with this code immediately, without waiting for remaining tasks.
     Exit(u8),
-    /// The node starts over, in another ring or with another id. Stop all tasks and restart with these settings.
+    /// The node starts over, in another ring or with another id. Stop all tasks and restart with these
+    /// settings.
     Restart(Box<Setup>),
 }
 
@@ -120,9 +122,11 @@ struct NodeProcess {
     wal_threads: Option<WalThreads>,
     /// Has a task while the data directory is damaged or outdated, which ends when it may be set aside.
     repairing: JoinSet<()>,
-    /// Has a task that ends with the address of another process with this node's id, if this one has to stop for it.
+    /// Has a task that ends with the address of another process with this node's id, if this one has to stop
+    /// for it.
     superseded: JoinSet<SocketAddr>,
-    /// Has a task until a node with an automatic address first serves. It ends with a better address, if one has appeared.
+    /// Has a task until a node with an automatic address first serves. It ends with a better address, if one
+    /// has appeared.
     readdressed: JoinSet<Option<IpAddr>>,
     /// Background tasks. Dropping the set aborts them.
     tasks: JoinSet<()>,
@@ -357,7 +361,8 @@ async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
     threads.ended().await.map_or_else(|| RunError::internal("the WAL's threads ended"), RunError::from)
 }
 
-/// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they are.
+/// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they
+/// are.
 fn extend_probation(settings: &mut Settings, own: SocketAddr) {
     // A container that is given no address at all is taken to be alone, and its clients should not wait.
     let expects_peers = !settings.join.is_empty() || matches!(settings.listen, Listen::Addr(_));

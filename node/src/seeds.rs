@@ -91,8 +91,8 @@ impl StartRequest {
     fn seeds_of(&self, mut found: Vec<Vec<SocketAddr>>) -> Vec<SocketAddr> {
         let (bound, own) = self.own;
         found.iter_mut().flatten().filter(|s| is_bound(**s, bound)).for_each(|s| *s = own);
-        // A node that may create the ring waits for every address. A name such as `localhost` has one of each family, and its
-        // node listens at only one of them.
+        // A node that may create the ring waits for every address. A name such as `localhost` has one of each
+        // family, and its node listens at only one of them.
         if found.iter().flatten().any(|s| *s == own) {
             let is_own_family = |s: &SocketAddr| s.is_ipv4() == own.is_ipv4();
             for addresses in found.iter_mut().filter(|addresses| addresses.iter().any(is_own_family)) {
@@ -191,7 +191,8 @@ struct SeedMembership {
 }
 
 impl SeedMembership {
-    /// Waits until names should be resolved again, which is sooner if a seed host has dropped out of the ring.
+    /// Waits until names should be resolved again, which is sooner if a seed host has dropped out of the
+    /// ring.
     async fn wait(&mut self, handle: &NodeHandle, known: &[SocketAddr]) {
         let began = Instant::now();
         loop {

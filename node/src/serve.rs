@@ -33,7 +33,8 @@ async fn flush_log(log: WorkerGuard) {
 const FILES_MIN: u64 = 32;
 /// Address space that the allocator and the minimum number of threads reserve, used or not.
 const ADDRESS_SPACE_BYTES_MIN: u64 = 500 << 20;
-/// What each IO thread adds to these two. It opens four files, which may be half of those that are kept from clients.
+/// What each IO thread adds to these two. It opens four files, which may be half of those that are kept from
+/// clients.
 const IO_THREAD_FILES: u64 = 16;
 const IO_THREAD_ADDRESS_SPACE_BYTES: u64 = 128 << 20;
 

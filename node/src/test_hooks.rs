@@ -25,7 +25,8 @@ pub(crate) fn standby_step_pause() -> Option<core::time::Duration> {
     variable("WIRE_TEST_STANDBY_PAUSE_MS")?.parse().ok().map(core::time::Duration::from_millis)
 }
 
-/// Whether a node with no other join address creates its ring without waiting for a former ring to reclaim it.
+/// Whether a node with no other join address creates its ring without waiting for a former ring to reclaim
+/// it.
 pub(crate) fn skips_probation() -> bool {
     variable("WIRE_TEST_SKIP_PROBATION").is_some()
 }

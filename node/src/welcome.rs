@@ -51,7 +51,8 @@ pub(crate) fn serving(info: &WelcomeInfo) {
 pub(crate) fn print_address(clients: SocketAddr) {
     let pid = std::process::id();
     if writeln!(io::stdout(), r#"{{"endpoint":"{clients}","url":"http://{clients}","pid":{pid}}}"#).is_err() {
-        // The parent has closed the pipe, perhaps before the command began to watch it, so the node would run unused.
+        // The parent has closed the pipe, perhaps before the command began to watch it, so the node would run
+        // unused.
         std::process::exit(0);
     }
 }

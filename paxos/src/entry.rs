@@ -63,7 +63,8 @@ pub enum EntryPayload<C> {
     Reconfigure(Vec<NodeRef>),
     /// A command for the state machine.
     Apply(C),
-    /// Ends the current membership like a `Reconfigure`, and leaves the next entries to the members' shared log.
+    /// Ends the current membership like a `Reconfigure`, and leaves the next entries to the members' shared
+    /// log.
     Join,
     /// An entry of a shared log.
     Shared(SharedOp<C>),

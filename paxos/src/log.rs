@@ -74,7 +74,8 @@ impl<C: Payload> Log<C> {
         self.payload_bytes
     }
 
-    /// The memory of the entries. Each has two reference counts, and a slot in a queue that may be half empty.
+    /// The memory of the entries. Each has two reference counts, and a slot in a queue that may be half
+    /// empty.
     pub(crate) fn memory_bytes(&self) -> usize {
         let entry_bytes = size_of::<Entry<C>>() + 2 * size_of::<usize>() + 2 * size_of::<AcceptedEntry<C>>();
         self.payload_bytes + self.entries.len() * entry_bytes
@@ -94,7 +95,8 @@ impl<C: Payload> Log<C> {
         self.entries.range(self.offset_of(index).unwrap_or(0).min(self.entries.len())..)
     }
 
-    /// The retained entries from `index` on, until their cost reaches `cost_max`. Only a single entry exceeds it.
+    /// The retained entries from `index` on, until their cost reaches `cost_max`. Only a single entry exceeds
+    /// it.
     pub(crate) fn batch_from(
         &self,
         index: Index,
@@ -148,8 +150,8 @@ impl<C: Payload> Log<C> {
         }
     }
 
-    /// Drops the entries up to and including `index`, except those that are still to be written. It stops after
-    /// `commands_max` commands.
+    /// Drops the entries up to and including `index`, except those that are still to be written. It stops
+    /// after `commands_max` commands.
     pub(crate) fn truncate_prefix(&mut self, index: Index, mut commands_max: usize) {
         let index = self.changed_from.map_or(index, |from| index.min(from - 1));
         while self.truncated < index

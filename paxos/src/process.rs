@@ -17,8 +17,8 @@
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Peers still hold the counters of a durable node's earlier boots, so each boot counts from its number shifted
-/// left by this many bits.
+/// Peers still hold the counters of a durable node's earlier boots, so each boot counts from its number
+/// shifted left by this many bits.
 pub const BOOT_SHIFT: u32 = 40;
 
 /// What a leader may send over a link that has a backlog.
@@ -54,7 +54,8 @@ pub struct ProcessState {
     check_id: u64,
     /// Per peer: the latest leadership check that it answered, and the promise count in that reply.
     check_replies: BTreeMap<NodeId, (u64, u64)>,
-    /// The followers of the shared logs that this process leads. They confirm the reads of all joined partitions.
+    /// The followers of the shared logs that this process leads. They confirm the reads of all joined
+    /// partitions.
     shared_support: Vec<(PartitionId, NodeId, Support)>,
 }
 
@@ -158,7 +159,8 @@ impl ProcessState {
         self.check_replies.get(&node).is_some_and(|(q, n)| *q >= check_id && *n == promise_count)
     }
 
-    /// Whether no reply of `node` has shown a higher promise count. A vote may be newer than the latest reply.
+    /// Whether no reply of `node` has shown a higher promise count. A vote may be newer than the latest
+    /// reply.
     pub(crate) fn is_promise_count_current(&self, node: NodeId, promise_count: u64) -> bool {
         self.check_replies.get(&node).is_none_or(|a| a.1 <= promise_count)
     }

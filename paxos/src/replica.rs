@@ -65,7 +65,8 @@ impl<C> Default for Outbox<C> {
     }
 }
 
-/// Bounds on the entries in messages. An entry's *cost* is its size plus the bytes that applying it processes.
+/// Bounds on the entries in messages. An entry's *cost* is its size plus the bytes that applying it
+/// processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageLimits {
     /// The cost of the entries in one message, unless it has only one.
@@ -88,8 +89,8 @@ pub enum ReplicaEvent {
     Follows(NodeRef),
     /// The replica has no leader. It should campaign after this delay, unless a leader appears first.
     Leaderless(ElectionDelay),
-    /// A large promise, or a part of one, of this size was sent or received. The caller should give this election time
-    /// to finish.
+    /// A large promise, or a part of one, of this size was sent or received. The caller should give this
+    /// election time to finish.
     ElectionProgress(usize),
     /// The membership changed.
     MembershipChanged,
@@ -153,15 +154,17 @@ pub struct LogSnapshot {
 /// 6. When sending a snapshot, call [`Replica::add_learner`] before taking it, and
 ///    [`Replica::remove_learner`] if the transfer fails. On the leader, call [`Replica::mark_learner_ready`]
 ///    when the transfer is complete, and [`Replica::reconfigure_towards`] periodically.
-/// 7. If the replica is not a member, or has had no leader for a long time, call [`Replica::request_catch_up`]
-///    for its members and for the nodes of the target placement. They answer with entries or with a removal notice.
-///    A learner should wait before it asks, to give the leader time to propose it.
+/// 7. If the replica is not a member, or has had no leader for a long time, call
+///    [`Replica::request_catch_up`] for its members and for the nodes of the target placement. They answer
+///    with entries or with a removal notice. A learner should wait before it asks, to give the leader time to
+///    propose it.
 /// 8. Accept a proof of death only after checking that this process still answers at its own address.
 /// 9. On a durable node, call [`Replica::take_checkpoint`] for a new replica. Write what
 ///    [`Replica::take_update`] returns, and call [`Replica::on_synced`] when it is synced. Until then, hold
-///    back the messages for which [`PaxosBody::requires_sync`] holds. After a proposal for which a member waits,
-///    call [`Replica::announce_to`].
-/// 10. Before it sends the messages, check [`Replica::violation`]. If there is one, drop them and stop the replica.
+///    back the messages for which [`PaxosBody::requires_sync`] holds. After a proposal for which a member
+///    waits, call [`Replica::announce_to`].
+/// 10. Before it sends the messages, check [`Replica::violation`]. If there is one, drop them and stop the
+///     replica.
 #[derive(Clone, Debug)]
 pub struct Replica<C> {
     members: Membership,
@@ -357,8 +360,8 @@ impl<C: Payload> Replica<C> {
         self.members.contains(process.me.id)
     }
 
-    /// Records how many bytes applying the entry at `index` processes, or is expected to. Messages are bounded by
-    /// that too, so that none keeps its receiver busy for long.
+    /// Records how many bytes applying the entry at `index` processes, or is expected to. Messages are
+    /// bounded by that too, so that none keeps its receiver busy for long.
     pub fn set_work(&mut self, index: Index, work_bytes: usize) {
         self.log.set_work(index, work_bytes);
     }
@@ -541,7 +544,8 @@ fn led_by_after<C>(entry: &Entry<C>, led_by: Ballot) -> Ballot {
         EntryPayload::Join if entry.created_by == led_by => Ballot::SHARED,
         // A release. The log has had no leader of its own since.
         EntryPayload::Reconfigure(_) if entry.created_by == Ballot::SHARED => Ballot::default(),
-        // An election has put this entry in the place of one of `led_by`, on whose effects its later ones may rest.
+        // An election has put this entry in the place of one of `led_by`, on whose effects its later ones may
+        // rest.
         EntryPayload::Shared(_) if entry.created_by != led_by => Ballot::default(),
         EntryPayload::Join
         | EntryPayload::Reconfigure(_)

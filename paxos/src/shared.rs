@@ -31,8 +31,8 @@ pub fn log_id(nodes: &[NodeRef]) -> PartitionId {
     PartitionId::of_shared_log(hash(nodes))
 }
 
-/// The index of that log's only membership. Every message carries it, so it extends the id by further bits of the
-/// hash, and two sets of nodes with the same id never take each other's votes.
+/// The index of that log's only membership. Every message carries it, so it extends the id by further bits of
+/// the hash, and two sets of nodes with the same id never take each other's votes.
 pub(crate) fn membership_index(nodes: &[NodeRef]) -> Index {
     (hash(nodes) >> FIRST_INDEX_SHIFT) + 1
 }
@@ -73,8 +73,8 @@ impl SharedTable {
         self.rows().filter(|(_, row)| row.is_joined).map(|(id, _)| id)
     }
 
-    /// Applies a decided entry that is not stale. Returns false, and changes nothing, if one of its parts does not
-    /// have its partition's next index.
+    /// Applies a decided entry that is not stale. Returns false, and changes nothing, if one of its parts
+    /// does not have its partition's next index.
     pub fn apply<C>(&mut self, op: &SharedOp<C>) -> bool {
         match op {
             SharedOp::Parts(parts) => return self.apply_parts(parts),

@@ -23,7 +23,8 @@ pub trait Outgoing: Send + Sync {
 
 impl<M: Message> Outgoing for M {
     fn write(&self, buf: &mut EncodeBuf<'_>) -> Result<(), EncodeError> {
-        // A buffer that grows is copied, so a large message would take several times its size. `encode` would measure it again.
+        // A buffer that grows is copied, so a large message would take several times its size. `encode` would
+        // measure it again.
         buf.reserve(self.encoded_len());
         self.encode_raw(buf);
         Ok(())

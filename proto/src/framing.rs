@@ -49,7 +49,8 @@ pub fn framed(message: &impl Message) -> Bytes {
     bytes.freeze()
 }
 
-/// Removes the first message from `buffer`, and returns it without its prefix; `None` until all of it has arrived.
+/// Removes the first message from `buffer`, and returns it without its prefix; `None` until all of it has
+/// arrived.
 pub fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
     let Prefix { message_bytes, .. } = Prefix::peek(buffer)?;
     (buffer.len() - PREFIX_BYTES >= message_bytes).then(|| {

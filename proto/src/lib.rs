@@ -20,9 +20,11 @@ pub mod transaction_log;
 pub mod unary;
 pub mod watch_token;
 
-/// The header with which an agent names the only ring that may serve a request. A node that refuses it names its own ring in the response.
+/// The header with which an agent names the only ring that may serve a request. A node that refuses it names
+/// its own ring in the response.
 pub const RING_HEADER: &str = "x-kvnode-ring";
-/// In a request for a stream of calls, the client's own address. In a response, it says that no proxy is in between.
+/// In a request for a stream of calls, the client's own address. In a response, it says that no proxy is in
+/// between.
 pub const DIRECT_HEADER: &str = "x-kvnode-direct";
 /// The binary header of a call that must run at most once: 16 random bytes, and a point.
 pub const TICKET_HEADER: &str = "x-kvnode-ticket-bin";

@@ -31,7 +31,8 @@ pub struct Properties {
     pub shares_stream: bool,
 }
 
-/// The properties of the method at a gRPC path. An unknown one counts as a write that needs a request of its own.
+/// The properties of the method at a gRPC path. An unknown one counts as a write that needs a request of its
+/// own.
 pub fn properties(path: &str) -> Properties {
     static BY_PATH: LazyLock<HashMap<&str, Properties>> = LazyLock::new(|| ALL.iter().copied().collect());
     BY_PATH.get(path).copied().unwrap_or(Properties { effect: Effect::Write, shares_stream: false })

@@ -27,7 +27,8 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    /// The same write, but one that leaves the key's TTL running. A read, a deletion and a write that sets a TTL stay as they are.
+    /// The same write, but one that leaves the key's TTL running. A read, a deletion and a write that sets a
+    /// TTL stay as they are.
     pub fn keeping_ttl(self) -> OperationKind {
         OperationKind::KeepTtl(match self {
             OperationKind::Put(r) => Write::Put(r),

@@ -128,13 +128,15 @@ pub fn take_call<'a>(rest: &mut &'a [u8]) -> Result<Option<Call<'a>>, Malformed>
     Ok(None)
 }
 
-/// The content of the first field, if it has this tag and ends with the message, of which `missing_bytes` are still to come.
+/// The content of the first field, if it has this tag and ends with the message, of which `missing_bytes` are
+/// still to come.
 fn last_field(mut start: &[u8], tag: u32, missing_bytes: usize) -> Option<&[u8]> {
     let is_named = decode_key(&mut start).ok()? == (tag, WireType::LengthDelimited);
     (is_named && take_length(&mut start)? == start.len().checked_add(missing_bytes)?).then_some(start)
 }
 
-/// Reads the only call from the start of a `CallsRequest`. Its request lacks the `missing_bytes` that the message lacks.
+/// Reads the only call from the start of a `CallsRequest`. Its request lacks the `missing_bytes` that the
+/// message lacks.
 pub fn incomplete_call(start: &[u8], missing_bytes: usize) -> Result<Call<'_>, Malformed> {
     let (mut call, mut rest) = (Call::default(), last_field(start, CALLS, missing_bytes).ok_or(Malformed)?);
     loop {

@@ -162,7 +162,8 @@ pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Dec
     decode_frame_with_echoes(frame, decoded_bytes_max, &[])
 }
 
-/// Like [`decode_frame_within`]. An entry that is one of the `forwarded` writes shares its values with that write.
+/// Like [`decode_frame_within`]. An entry that is one of the `forwarded` writes shares its values with that
+/// write.
 ///
 /// # Errors
 ///

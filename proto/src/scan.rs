@@ -18,13 +18,14 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, ServiceDescriptorProto}
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// Shorter messages need no scan: they decode to a few hundred kilobytes at most, and their counts are checked afterwards.
+/// Shorter messages need no scan: they decode to a few hundred kilobytes at most, and their counts are
+/// checked afterwards.
 pub const SCANNED_BYTES_MIN: usize = 1 << 10;
 /// Above prost's own limit of 100, so that prost decides which messages are too deep.
 const DEPTH_MAX: usize = 128;
 
-/// What the first and each further element of a repeated field allocate. A `Vec` starts with four slots and then doubles; a
-/// `BTreeMap` starts with a node of eleven slots and keeps its nodes about half full.
+/// What the first and each further element of a repeated field allocate. A `Vec` starts with four slots and
+/// then doubles; a `BTreeMap` starts with a node of eleven slots and keeps its nodes about half full.
 #[derive(Clone, Copy, Debug, Default)]
 struct ElementCost {
     first_bytes: usize,
@@ -44,12 +45,13 @@ const NUMBER_BYTES: usize = 16;
 /// What a request contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// The memory for the elements of repeated fields. The contents of strings and bytes are not included: the length of the
-    /// request bounds those.
+    /// The memory for the elements of repeated fields. The contents of strings and bytes are not included:
+    /// the length of the request bounds those.
     pub decoded_bytes: usize,
     /// The operations of a batch or transaction, or the conditions and operations of an edit at all levels.
     pub operations: usize,
-    /// The operations of an etcd transaction as etcd counts them: its longest list, plus the count of its largest nested one.
+    /// The operations of an etcd transaction as etcd counts them: its longest list, plus the count of its
+    /// largest nested one.
     pub etcd_operations: usize,
     /// The items that a top-level `AddDelOnListRequest` removes.
     pub removed_items: usize,
@@ -306,7 +308,8 @@ mod tests {
         assert_eq!(Schema::get().scan(BATCH, &[0x0a, 2, 0x32, 2, 0x12, 0]), Err(ScanError::Truncated));
     }
 
-    /// A stream of requests is not scanned. That of calls is never decoded as a whole: `packed` takes one call at a time.
+    /// A stream of requests is not scanned. That of calls is never decoded as a whole: `packed` takes one
+    /// call at a time.
     #[test]
     fn no_stream_of_requests_has_repeated_messages() {
         fn is_flat(schema: &Schema, kind: usize) -> bool {

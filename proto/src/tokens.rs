@@ -58,7 +58,8 @@ impl PageToken {
     }
 }
 
-/// Ties the bytes of a [`PageToken`] to what identifies its listing. Web applications hand such tokens to browsers.
+/// Ties the bytes of a [`PageToken`] to what identifies its listing. Web applications hand such tokens to
+/// browsers.
 pub fn seal_page(mut token: Vec<u8>, listing: &[Key]) -> Vec<u8> {
     token.extend(checksum(&token, listing));
     token

@@ -1,8 +1,8 @@
 //! The position of a watch of every change, as the token that clients store and patch.
 //!
 //! A token has the cursors of one share of the partitions, so that tokens can be split and merged. Its
-//! checksum also covers the watched prefixes. That of a watch of whole transactions has another format, and its
-//! [`Assembly`] follows the cursors.
+//! checksum also covers the watched prefixes. That of a watch of whole transactions has another format, and
+//! its [`Assembly`] follows the cursors.
 //!
 //! Invariant: any bytes decode to a token or to `None`, and take memory in proportion to their length.
 
@@ -18,7 +18,8 @@ const FORMAT: u8 = 4;
 const WHOLE_FORMAT: u8 = 5;
 /// An entry that was delivered ahead takes a slot: its partition and its index, or zeros.
 const SLOT_BYTES: usize = 12;
-/// The number of slots is a power of two from this one on, because only a token of the same length can be patched.
+/// The number of slots is a power of two from this one on, because only a token of the same length can be
+/// patched.
 const SLOTS_MIN: usize = 8;
 /// Equal bytes end a patch if there are more of them than another patch would take.
 const PATCH_BYTES: usize = 8;
@@ -140,7 +141,8 @@ pub fn merge(
     }
 }
 
-/// The position of a watch of whole transactions, from its own token or from those of other watches of every change.
+/// The position of a watch of whole transactions, from its own token or from those of other watches of every
+/// change.
 pub fn merge_whole(
     tokens: &[impl AsRef<[u8]>],
     prefixes: &[Key],

@@ -12,8 +12,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// The low bits of an id that may mark its kind. A node of peer protocol 2 draws all 64 bits at random. The one in
-/// a million that looks durable is merely never proved dead.
+/// The low bits of an id that may mark its kind. A node of peer protocol 2 draws all 64 bits at random. The
+/// one in a million that looks durable is merely never proved dead.
 const KIND_MASK: u64 = 0xf_ffff;
 const DURABLE_MARK: u64 = 0xd_15c0;
 const GATEWAY_MARK: u64 = 0x6_a7e0;

@@ -9,8 +9,8 @@ use crate::space::Space;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The versions of decided layouts are multiples of this. Folders of release 0.7 can hold undecided changes, in steps of one,
-/// and those are below every layout that is decided later.
+/// The versions of decided layouts are multiples of this. Folders of release 0.7 can hold undecided changes,
+/// in steps of one, and those are below every layout that is decided later.
 const DECIDED_VERSION_STEP: u64 = 1 << 16;
 
 /// The number of replicas that each partition should have.
@@ -67,8 +67,8 @@ impl core::error::Error for InvalidCopies {}
 /// How the replicas of a partition are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PlacementRule {
-    /// Independently of positions, so that a node shares partitions with nearly all others. This is the only rule below
-    /// feature level 5.
+    /// Independently of positions, so that a node shares partitions with nearly all others. This is the only
+    /// rule below feature level 5.
     Scattered,
     /// On the nodes that follow the partition's position.
     Successors,
@@ -119,7 +119,8 @@ impl Layout {
         (self.copies, self.rule) == (other.copies, other.rule)
     }
 
-    /// Its bytes in the ring's own collection: the version in big-endian order, the number of copies and the rule.
+    /// Its bytes in the ring's own collection: the version in big-endian order, the number of copies and the
+    /// rule.
     pub fn to_record(self) -> Vec<u8> {
         let rule = match self.rule {
             PlacementRule::Scattered => 0,

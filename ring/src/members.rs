@@ -201,8 +201,9 @@ impl Members {
         self.record_contact(now, from);
     }
 
-    /// Records that a large message from `from` is arriving, and acknowledges that. Pings and acks wait behind it, so
-    /// on a slow link neither end would see an answer in time. A member that cannot receive soon stops sending any.
+    /// Records that a large message from `from` is arriving, and acknowledges that. Pings and acks wait
+    /// behind it, so on a slow link neither end would see an answer in time. A member that cannot receive
+    /// soon stops sending any.
     pub fn record_activity(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
         let to = m.info.node;
@@ -229,8 +230,9 @@ impl Members {
         m.timeout_doublings = 0;
         let probe_state = m.probe_state.take();
         let was_probed = probe_state.is_some();
-        // A broken link to an unmonitored member is found only when a request already waits for it. If that member's own
-        // messages ended the probe, the search for a relay would be put off until its answer is overdue.
+        // A broken link to an unmonitored member is found only when a request already waits for it. If that
+        // member's own messages ended the probe, the search for a relay would be put off until its answer is
+        // overdue.
         if let Some(mut probe_state) = probe_state
             && m.unanswered_since.is_some()
             && !self.schedule.is_monitored(from)

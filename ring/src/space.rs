@@ -85,7 +85,8 @@ impl Space {
         Some(Space { r, last_offset })
     }
 
-    /// The replication factor R with which the ring was created. The number of copies is in its [`crate::layout::Layout`].
+    /// The replication factor R with which the ring was created. The number of copies is in its
+    /// [`crate::layout::Layout`].
     pub fn factor(&self) -> u8 {
         self.r
     }

@@ -9,7 +9,8 @@ use crate::backup::BackupEntry;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
-/// A step on one collection. Its `CommandResult` is `Done` with a revision, unless the variant says otherwise.
+/// A step on one collection. Its `CommandResult` is `Done` with a revision, unless the variant says
+/// otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminStep {
     /// Sets or removes the quota in bytes.
@@ -17,15 +18,17 @@ pub enum AdminStep {
         /// The limit on the collection's keys and leases.
         quota_bytes: Option<u64>,
     },
-    /// Removes the collection with its keys, leases, history and quota. The result is `Aborted` if there is none.
+    /// Removes the collection with its keys, leases, history and quota. The result is `Aborted` if there is
+    /// none.
     Delete,
-    /// Creates an empty staged copy, in place of any earlier one. The resulting revision identifies the restore.
+    /// Creates an empty staged copy, in place of any earlier one. The resulting revision identifies the
+    /// restore.
     BeginRestore {
         /// All later revisions are at least this.
         first_version: Index,
     },
-    /// Adds entries to the staged copy, in any order and whichever collection they name. Loading an entry again changes
-    /// nothing. The result is `Aborted` if the copy is gone.
+    /// Adds entries to the staged copy, in any order and whichever collection they name. Loading an entry
+    /// again changes nothing. The result is `Aborted` if the copy is gone.
     Load {
         /// The revision that `BeginRestore` has returned.
         restore: Index,
@@ -36,7 +39,8 @@ pub enum AdminStep {
     FinishRestore {
         /// The restore.
         restore: Index,
-        /// Without this, the result is `Conflict` and the copy is discarded if the collection has keys or leases.
+        /// Without this, the result is `Conflict` and the copy is discarded if the collection has keys or
+        /// leases.
         may_overwrite: bool,
     },
     /// Discards the staged copy, if it still exists.
@@ -44,9 +48,9 @@ pub enum AdminStep {
         /// The restore.
         restore: Index,
     },
-    /// Like `FinishRestore`, but clients keep the locks that they hold in the collection now. The restore may bring back a
-    /// lease that has ended since the backup, but a commit that requires such a lease is refused. So a former holder of a lock
-    /// cannot write again.
+    /// Like `FinishRestore`, but clients keep the locks that they hold in the collection now. The restore may
+    /// bring back a lease that has ended since the backup, but a commit that requires such a lease is
+    /// refused. So a former holder of a lock cannot write again.
     FinishKeepingLocks {
         /// The restore.
         restore: Index,

@@ -49,7 +49,8 @@ pub enum BackupEntry {
         /// The limit on its keys and leases.
         quota_bytes: u64,
     },
-    /// Takes the place of `Quota` for a collection that has a quota in keys. Only releases with feature level 7 can read it.
+    /// Takes the place of `Quota` for a collection that has a quota in keys. Only releases with feature level
+    /// 7 can read it.
     KeyQuota {
         /// The collection.
         collection: Key,
@@ -170,8 +171,8 @@ impl BackupEntry {
     }
 }
 
-/// Identifies a pin. A backup may need several rounds of pins to get a consistent state of all partitions, and a later round
-/// replaces the pins of an earlier one.
+/// Identifies a pin. A backup may need several rounds of pins to get a consistent state of all partitions,
+/// and a later round replaces the pins of an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinId {
     /// The backup.
@@ -180,8 +181,8 @@ pub struct PinId {
     pub round: u32,
 }
 
-/// What the node that runs a backup needs to know of a pinned state. A transaction may have committed in one partition while
-/// its writes are still locks in another, and `locked_by` and `commits` reveal that.
+/// What the node that runs a backup needs to know of a pinned state. A transaction may have committed in one
+/// partition while its writes are still locks in another, and `locked_by` and `commits` reveal that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinSummary {
     /// The last applied log entry.

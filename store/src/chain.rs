@@ -21,8 +21,9 @@ pub struct PartitionMark {
     pub index: Index,
     /// The version of that entry.
     pub version: Index,
-    /// Every later write of a plain key has a higher version. This is `version`, unless a transaction holds a write lock: its
-    /// write will get the version of the lock. With a lock from version 90 and `version` 100, the watermark is 89.
+    /// Every later write of a plain key has a higher version. This is `version`, unless a transaction holds a
+    /// write lock: its write will get the version of the lock. With a lock from version 90 and `version` 100,
+    /// the watermark is 89.
     pub watermark: Index,
 }
 
@@ -38,8 +39,8 @@ impl PartitionMark {
 pub struct PartitionProgress {
     /// Where it stands.
     pub mark: PartitionMark,
-    /// The index after which no entry has changed a client's key, lease or quota. A replica that came from a snapshot does not
-    /// know the earlier changes, and reports at least the snapshot's index.
+    /// The index after which no entry has changed a client's key, lease or quota. A replica that came from a
+    /// snapshot does not know the earlier changes, and reports at least the snapshot's index.
     pub changed: Index,
     /// About the number of entries in a backup.
     pub entries: u64,
@@ -48,13 +49,15 @@ pub struct PartitionProgress {
 }
 
 impl PartitionProgress {
-    /// Whether clients' data may differ from that at a mark. A transaction with a lock here may have committed elsewhere.
+    /// Whether clients' data may differ from that at a mark. A transaction with a lock here may have
+    /// committed elsewhere.
     pub fn has_changed_since(&self, since: &PartitionMark) -> bool {
         self.changed > since.index || self.mark.has_write_locks()
     }
 }
 
-/// The end of a page of a partition's changes. The plain keys come first, and then each collection with its leases and keys.
+/// The end of a page of a partition's changes. The plain keys come first, and then each collection with its
+/// leases and keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeltaCursor {
     /// No change was read yet.
@@ -70,8 +73,8 @@ pub enum DeltaCursor {
         collection: Key,
         /// The key.
         key: Key,
-        /// Whether the delta names all keys of the collection, and not only the changed ones. It does if the tombstones of
-        /// deletions may be gone, so that a key which is not named counts as deleted.
+        /// Whether the delta names all keys of the collection, and not only the changed ones. It does if the
+        /// tombstones of deletions may be gone, so that a key which is not named counts as deleted.
         is_listed: bool,
     },
     /// After a whole collection.
@@ -98,7 +101,8 @@ impl DeltaCursor {
 pub struct DeltaPageBuilder {
     /// The changes so far.
     pub changes: Vec<BackupChange>,
-    /// The room that is left. The work of skipping unchanged keys uses it up too, so a page can be full without any change.
+    /// The room that is left. The work of skipping unchanged keys uses it up too, so a page can be full
+    /// without any change.
     bytes_left: usize,
 }
 

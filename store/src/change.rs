@@ -17,8 +17,8 @@ use num_bigint::{BigInt, Sign};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Size limit of the result of an addition, since integers have arbitrary precision. A partition caches each such result in
-/// order to answer a retry, until the node that sent the request has acknowledged it.
+/// Size limit of the result of an addition, since integers have arbitrary precision. A partition caches each
+/// such result in order to answer a retry, until the node that sent the request has acknowledged it.
 pub const NUMBER_BYTES_MAX: usize = 1 << 16;
 /// Items that one operation may remove from a list. The search for them blocks the event loop.
 pub const REMOVED_ITEMS_MAX: usize = 1 << 18;
@@ -41,7 +41,8 @@ pub enum Condition {
     Version(u64),
 }
 
-/// A change of one key. A variant that does not mention the key's TTL removes it (see [`Change::ttl_effect`]).
+/// A change of one key. A variant that does not mention the key's TTL removes it (see
+/// [`Change::ttl_effect`]).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Writes `value`.
@@ -255,7 +256,8 @@ pub enum ChangeOutcome {
 impl Patch {
     /// The effect of this patch on a key's value.
     pub(crate) fn apply(&self, current: Option<&Value>) -> ChangeOutcome {
-        // Strings and bytes usually hold JSON as text. A merge patch would silently replace such a value instead of editing it.
+        // Strings and bytes usually hold JSON as text. A merge patch would silently replace such a value
+        // instead of editing it.
         if let Some(found @ ("string" | "bytes")) = current.map(Value::type_name) {
             return ChangeOutcome::Refused(ChangeRefusal::WrongType { found, needed: "object" });
         }
@@ -269,7 +271,8 @@ impl Patch {
 }
 
 impl Change {
-    /// The same write, but one that leaves the key's TTL running. A deletion and a change that sets a TTL stay as they are.
+    /// The same write, but one that leaves the key's TTL running. A deletion and a change that sets a TTL
+    /// stay as they are.
     pub fn keeping_ttl(self) -> Change {
         Change::KeepingTtl(Box::new(match self {
             Change::Put { value, condition } => ValueChange::Put(value, condition),
@@ -286,8 +289,9 @@ impl Change {
         }))
     }
 
-    /// The variant that is logged for a client's change from feature level 7 on. A change that depends on the old value then
-    /// keeps the key's TTL running, and an addition refuses a sum that is not finite. Other changes stay as they are.
+    /// The variant that is logged for a client's change from feature level 7 on. A change that depends on the
+    /// old value then keeps the key's TTL running, and an addition refuses a sum that is not finite. Other
+    /// changes stay as they are.
     pub fn into_safe_update(self) -> Change {
         match self {
             Change::AddOnNumber { by } => Change::Increment { by, ttl_ms: None },
@@ -374,16 +378,16 @@ impl Change {
         outcome
     }
 
-    /// The value of an unconditional put within the size limit. Such a write succeeds whatever the key's record is, so the caller
-    /// need not read that first.
+    /// The value of an unconditional put within the size limit. Such a write succeeds whatever the key's
+    /// record is, so the caller need not read that first.
     pub(crate) fn blind_write(&self, value_max_bytes: usize) -> Option<&Value> {
         let Change::Put { value, condition: Condition::Always } = self else { return None };
         // A value that is too large is left to `apply`, which refuses it.
         if value.as_bytes().len() > value_max_bytes { None } else { Some(value) }
     }
 
-    /// Whether a transaction commits even if this change is refused. That holds only for an unconditional deletion, whose
-    /// refusal means that the key is gone already.
+    /// Whether a transaction commits even if this change is refused. That holds only for an unconditional
+    /// deletion, whose refusal means that the key is gone already.
     pub fn is_optional(&self) -> bool {
         matches!(self, Change::Delete { condition: Condition::Always })
     }
@@ -409,7 +413,8 @@ impl Change {
         }
     }
 
-    /// How many bytes it may add to a value beyond [`Change::size_bytes`]. Only the `copy` operation of a patch adds any.
+    /// How many bytes it may add to a value beyond [`Change::size_bytes`]. Only the `copy` operation of a
+    /// patch adds any.
     #[inline]
     pub fn amplification_bytes(&self) -> usize {
         self.patch().map_or(0, Patch::amplification_bytes)
@@ -424,16 +429,16 @@ impl Change {
         remove.items().map_or(0, Iterator::count)
     }
 
-    /// The cost of a list edit or a patch, in bytes scanned, which a transaction adds up against a limit. Zero for other
-    /// changes.
+    /// The cost of a list edit or a patch, in bytes scanned, which a transaction adds up against a limit.
+    /// Zero for other changes.
     pub fn edited_bytes(&self, current: Option<&Value>) -> usize {
         if let Change::KeepingTtl(change) = self {
             return change.to_change().edited_bytes(current);
         }
         let current_bytes = current.map_or(0, |value| value.as_bytes().len());
         if matches!(self, Change::Patch { .. }) {
-            // The bytes of all passes over the document. `work_bytes` adds the size of its first argument to the second, so the
-            // document's size can be passed in place of the document.
+            // The bytes of all passes over the document. `work_bytes` adds the size of its first argument to
+            // the second, so the document's size can be passed in place of the document.
             let passed_bytes = self.work_bytes(None, current_bytes);
             return passed_bytes / PATCH_PASSES_PER_EDIT;
         }
@@ -504,8 +509,8 @@ fn wrong_type(found: &Value, needed: TypeName) -> ChangeOutcome {
     ChangeOutcome::Refused(ChangeRefusal::WrongType { found: found.type_name(), needed })
 }
 
-/// The nearest double, or an infinity. It converts through decimal text, which would be slow for a huge integer, so the size is
-/// checked first.
+/// The nearest double, or an infinity. It converts through decimal text, which would be slow for a huge
+/// integer, so the size is checked first.
 fn to_double(i: &BigInt) -> f64 {
     if i.bits() > DOUBLE_BITS_MAX {
         return if i.sign() == Sign::Minus { f64::NEG_INFINITY } else { f64::INFINITY };
@@ -565,8 +570,8 @@ fn add_finite_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
     outcome
 }
 
-/// Prepends the items of `add`, and removes one occurrence of each item of `remove`. It works on the encoded items without
-/// decoding them, because a list may have millions and this blocks the event loop.
+/// Prepends the items of `add`, and removes one occurrence of each item of `remove`. It works on the encoded
+/// items without decoding them, because a list may have millions and this blocks the event loop.
 fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutcome {
     let Some(added_items) = add.items() else { return wrong_type(add, "list") };
     let Some(removed_items) = remove.items() else { return wrong_type(remove, "list") };

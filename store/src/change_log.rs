@@ -23,7 +23,8 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub(crate) struct CollectionChange {
     pub(crate) name: Key,
-    /// The lease that was granted or has ended. Without one, the collection was replaced or removed, or its quota was set.
+    /// The lease that was granted or has ended. Without one, the collection was replaced or removed, or its
+    /// quota was set.
     pub(crate) lease: Option<LeaseId>,
 }
 
@@ -100,8 +101,8 @@ impl ChangeLog {
         self.push_collection(index, name, lease);
     }
 
-    /// Records that an empty collection was dropped. Its tombstones are gone with it, so it is logged. But no data has changed,
-    /// so `last_change` stays as it is.
+    /// Records that an empty collection was dropped. Its tombstones are gone with it, so it is logged. But no
+    /// data has changed, so `last_change` stays as it is.
     pub(crate) fn record_drop(&mut self, index: Index, name: &Key) {
         self.push_collection(index, name, None);
     }
@@ -111,8 +112,8 @@ impl ChangeLog {
         self.collections.changes.push_back((index, CollectionChange { name: name.clone(), lease }));
     }
 
-    /// Records that some key (an *item*) of a collection has changed. That only moves `last_change`, since the collection's
-    /// history knows which key it was.
+    /// Records that some key (an *item*) of a collection has changed. That only moves `last_change`, since
+    /// the collection's history knows which key it was.
     #[inline]
     pub(crate) fn record_item(&mut self, index: Index) {
         self.collection_changed = self.collection_changed.max(index);
@@ -124,8 +125,8 @@ impl ChangeLog {
         self.keys.changes.back().map(|(index, _)| *index)
     }
 
-    /// A log index after which no entry has changed clients' data, whether plain keys or collections. It is at least the floor,
-    /// because the forgotten changes may reach up to that.
+    /// A log index after which no entry has changed clients' data, whether plain keys or collections. It is
+    /// at least the floor, because the forgotten changes may reach up to that.
     pub(crate) fn last_change(&self) -> Index {
         self.latest().unwrap_or(0).max(self.keys.floor).max(self.collection_changed)
     }
@@ -153,8 +154,8 @@ impl ChangeLog {
         self.keys.bytes() + self.collections.bytes()
     }
 
-    /// If it takes more than `bytes_max`, forgets the oldest changes of its larger log. It trims to half of `bytes_max`, because a
-    /// buffer doubles when it grows again.
+    /// If it takes more than `bytes_max`, forgets the oldest changes of its larger log. It trims to half of
+    /// `bytes_max`, because a buffer doubles when it grows again.
     pub fn trim(&mut self, bytes_max: usize) {
         if self.bytes() <= bytes_max {
             return;

@@ -81,15 +81,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use txn::ScanLimit;
 use write::PendingRevision;
 
-/// The fixed size that is counted for each key and lease, on top of its bytes and versions. Quotas depend on it, so it never
-/// changes.
+/// The fixed size that is counted for each key and lease, on top of its bytes and versions. Quotas depend on
+/// it, so it never changes.
 const KEY_BYTES: usize = 100;
 /// Approximate memory of one entry of `Collection::changes`.
 const CHANGE_BYTES: usize = 48;
-/// The most keys that a deletion or a purge handles while its entry is applied. It is small in unit tests, so that they reach
-/// the deferred work with few keys.
+/// The most keys that a deletion or a purge handles while its entry is applied. It is small in unit tests, so
+/// that they reach the deferred work with few keys.
 pub(crate) const IMMEDIATE_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
-/// The memory of a lease beyond [`KEY_BYTES`]. Most of it is its timer, which any replica needs when it leads.
+/// The memory of a lease beyond [`KEY_BYTES`]. Most of it is its timer, which any replica needs when it
+/// leads.
 const LEASE_OVERHEAD_BYTES: usize = 290;
 /// The memory that attaches a key to a lease.
 const ATTACHMENT_BYTES: usize = 64;
@@ -97,8 +98,8 @@ const ATTACHMENT_BYTES: usize = 64;
 const COLLECTION_BYTES: usize = 1200;
 /// The first nodes of the trees of leases and attachments.
 const LEASE_ROOTS_BYTES: usize = 1000;
-/// The steps of deferred work that an edit does for each key that it changes. Each write may later need a deletion and two
-/// purges, so writers cannot outrun the slices.
+/// The steps of deferred work that an edit does for each key that it changes. Each write may later need a
+/// deletion and two purges, so writers cannot outrun the slices.
 const SETTLE_STEPS_PER_CHANGE: usize = 3;
 
 /// Why a read or an edit of a collection failed.
@@ -162,26 +163,29 @@ pub enum CollectionEdit {
         /// The oldest revision that stays readable.
         revision: Index,
     },
-    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`], the most keys that it may scan. It is
-    /// a separate variant because a logged `Txn` must keep its result when it is applied again.
+    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`], the most keys that
+    /// it may scan. It is a separate variant because a logged `Txn` must keep its result when it is applied
+    /// again.
     LiveTxn(Txn),
-    /// Grants a lease that only gives keys a TTL, and so also ends when a transaction takes its last key away. A deletion
-    /// of more keys than are deleted at once may leave it to expire.
+    /// Grants a lease that only gives keys a TTL, and so also ends when a transaction takes its last key
+    /// away. A deletion of more keys than are deleted at once may leave it to expire.
     GrantForKeys {
         /// The ID of the new lease.
         lease: LeaseId,
         /// The lease's TTL.
         ttl_s: u64,
     },
-    /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes *plain* keys, which are those outside any collection. It
-    /// marks its revision as *joint*, because the collection's history shows only a part of that commit.
+    /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes *plain* keys, which are those outside
+    /// any collection. It marks its revision as *joint*, because the collection's history shows only a part
+    /// of that commit.
     JointTxn(Txn),
     /// Like [`CollectionEdit::LiveTxn`] or [`CollectionEdit::JointTxn`], and grants the leases for its TTLs.
     GrantingTxn(Box<GrantingTxn>),
 }
 
-/// A transaction that grants each of its leases with the first put that names it. They end with their keys, as after
-/// [`CollectionEdit::GrantForKeys`]. If one of their IDs is in use, it is refused with [`StoreError::LeaseExists`].
+/// A transaction that grants each of its leases with the first put that names it. They end with their keys,
+/// as after [`CollectionEdit::GrantForKeys`]. If one of their IDs is in use, it is refused with
+/// [`StoreError::LeaseExists`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantingTxn {
     /// The transaction.
@@ -376,7 +380,8 @@ impl PartialEq for Collection {
 }
 
 impl Collection {
-    /// Offers the allocations of the keys from `from` on to `heap`. Returns the key at which the next step continues, if any.
+    /// Offers the allocations of the keys from `from` on to `heap`. Returns the key at which the next step
+    /// continues, if any.
     pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.histories.defragment(from, heap)
     }
@@ -403,8 +408,8 @@ impl Collection {
         self.live().keys
     }
 
-    /// The number and the size of the live keys. `stored` still counts the keys whose tombstones are deferred, so they are
-    /// subtracted.
+    /// The number and the size of the live keys. `stored` still counts the keys whose tombstones are
+    /// deferred, so they are subtracted.
     fn live(&self) -> KeyTotals {
         self.stored.without(self.histories.unstored())
     }
@@ -416,7 +421,8 @@ impl Collection {
 
     /// Approximate memory use, including history.
     pub(crate) fn memory_bytes(&self) -> usize {
-        // `bytes` counts the live keys at a nominal size. That part is replaced by the memory that `histories` uses for them.
+        // `bytes` counts the live keys at a nominal size. That part is replaced by the memory that
+        // `histories` uses for them.
         let counted_live_bytes = self.stored.bytes + KEY_BYTES * self.stored.keys;
         self.bytes().saturating_sub(counted_live_bytes) + self.histories.live_bytes()
     }
@@ -460,7 +466,8 @@ impl Collection {
             && !self.quota.is_set()
     }
 
-    /// Applies the edit of the log entry at `index`. If deferred work was already waiting, it also does some of that.
+    /// Applies the edit of the log entry at `index`. If deferred work was already waiting, it also does some
+    /// of that.
     pub(crate) fn edit(
         &mut self,
         index: Index,
@@ -556,8 +563,8 @@ impl Collection {
         !self.is_deleting() && self.purges.is_empty() && self.releasing.is_none()
     }
 
-    /// Does deferred work until `steps` is used up ([`crate::Records::settle`]). Each kind gets steps only when those before it
-    /// are done.
+    /// Does deferred work until `steps` is used up ([`crate::Records::settle`]). Each kind gets steps only
+    /// when those before it are done.
     pub(crate) fn settle(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
         self.continue_deletions(steps, observer);
         self.continue_purges(steps, observer);

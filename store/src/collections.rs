@@ -26,7 +26,8 @@ use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The bit in which a snapshot stores `is_at_first_version`, together with `dropped`. No version is that high.
+/// The bit in which a snapshot stores `is_at_first_version`, together with `dropped`. No version is that
+/// high.
 const FIRST_VERSION_MARK: Index = 1 << 63;
 
 /// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
@@ -39,8 +40,9 @@ pub(crate) fn is_of_clients(name: &Key) -> bool {
     !name.is_reserved() && !name.is_ring_collection()
 }
 
-/// A new collection at `revision`. Normally its oldest readable revision is `revision + 1`, because the events of `revision` were
-/// lost with a dropped collection. The ring's first version had no events, so `restart_at` makes that one itself readable.
+/// A new collection at `revision`. Normally its oldest readable revision is `revision + 1`, because the
+/// events of `revision` were lost with a dropped collection. The ring's first version had no events, so
+/// `restart_at` makes that one itself readable.
 fn empty_collection(revision: Index, is_first_version: bool) -> Collection {
     let mut collection = Collection::new(revision);
     if is_first_version {
@@ -49,7 +51,8 @@ fn empty_collection(revision: Index, is_first_version: bool) -> Collection {
     collection
 }
 
-/// Sums over the collections of a partition. They are read after every log entry, so they are maintained incrementally.
+/// Sums over the collections of a partition. They are read after every log entry, so they are maintained
+/// incrementally.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Totals {
     keys: usize,
@@ -93,9 +96,11 @@ impl Totals {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
-    /// The revision at which new collections start: the highest one of any dropped collection, or else the ring's first version.
+    /// The revision at which new collections start: the highest one of any dropped collection, or else the
+    /// ring's first version.
     pub(crate) dropped: Index,
-    /// Whether `dropped` is still the ring's first version, which new collections can be read at (see `empty_collection`).
+    /// Whether `dropped` is still the ring's first version, which new collections can be read at (see
+    /// `empty_collection`).
     is_at_first_version: bool,
     totals: Totals,
     /// The first invariant that any collection has violated.
@@ -105,8 +110,9 @@ pub struct Collections {
 impl Collections {
     /// The collection with this name, or an empty one if it does not exist.
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
-        // As in etcd, a collection that was never written has revision 1. So `dropped` becomes 1 if an edit creates a collection
-        // and writes nothing. No event was lost then, so revision 1 has to stay readable, as it is in a collection made with 0.
+        // As in etcd, a collection that was never written has revision 1. So `dropped` becomes 1 if an edit
+        // creates a collection and writes nothing. No event was lost then, so revision 1 has to stay
+        // readable, as it is in a collection made with 0.
         let revision = if self.dropped == 1 { 0 } else { self.dropped };
         let empty = || Cow::Owned(empty_collection(revision, self.is_at_first_version));
         self.all.get(name).map_or_else(empty, Cow::Borrowed)
@@ -145,20 +151,23 @@ impl Collections {
         if self.all.contains_key(name) { None } else { Some(self.dropped) }
     }
 
-    /// Applies `Command::KeepFirstRevision`: forgets a drop at revision 1, which `get` ignores too, so that new collections can be
-    /// read at revision 1. It is a separate command because old logs rely on `change` recording such a drop.
+    /// Applies `Command::KeepFirstRevision`: forgets a drop at revision 1, which `get` ignores too, so that
+    /// new collections can be read at revision 1. It is a separate command because old logs rely on `change`
+    /// recording such a drop.
     pub(crate) fn keep_first_revision(&mut self) {
         if self.dropped == 1 {
             self.dropped = 0;
         }
     }
 
-    /// Whether a collection has a staged copy that belongs to `restore`. The copy's revision identifies its restore.
+    /// Whether a collection has a staged copy that belongs to `restore`. The copy's revision identifies its
+    /// restore.
     pub fn is_staged(&self, name: &Key, restore: Index) -> bool {
         self.all.get(&staged_name(name)).is_some_and(|staged| staged.revision() == restore)
     }
 
-    /// The name of each collection that is being restored, with the staged copy, whose revision identifies the restore.
+    /// The name of each collection that is being restored, with the staged copy, whose revision identifies
+    /// the restore.
     pub fn staged(&self) -> impl Iterator<Item = (Key, &Collection)> {
         let staged = self.all.range(Key::new(&[RESERVED])..);
         staged.map(|(name, copy)| {
@@ -196,7 +205,8 @@ impl Collections {
         self.all.range(first.clone()..).filter(|(name, _)| is_of_clients(name))
     }
 
-    /// The ring's layout, the settings for placing replicas, as it is stored under [`LAYOUT_KEY`] in the ring's own collection.
+    /// The ring's layout, the settings for placing replicas, as it is stored under [`LAYOUT_KEY`] in the
+    /// ring's own collection.
     pub fn layout_record(&self) -> Option<Value> {
         let own = self.all.get(&Key::new(RING_COLLECTION))?;
         let range = RangeQuery::of(KeyRange::one(Key::new(LAYOUT_KEY)));
@@ -246,7 +256,8 @@ impl Collections {
         self.unsettled().any(|name| self.get(name).is_deleting())
     }
 
-    /// The leases that follow `after`, or all, ordered by collection and ID. Those of staged copies come last.
+    /// The leases that follow `after`, or all, ordered by collection and ID. Those of staged copies come
+    /// last.
     pub(crate) fn leases_after(
         &self,
         after: Option<(Key, LeaseId)>,
@@ -262,7 +273,8 @@ impl Collections {
         })
     }
 
-    /// Does background work, which needs no log entry, on a collection if it exists. Keeps the totals current.
+    /// Does background work, which needs no log entry, on a collection if it exists. Keeps the totals
+    /// current.
     pub(crate) fn maintain(&mut self, name: &Key, work: impl FnOnce(&mut Collection)) {
         if let Some(collection) = self.all.get_mut(name) {
             self.totals.subtract(name, collection);
@@ -282,7 +294,8 @@ impl Collections {
         self.totals.leases
     }
 
-    /// Stores the remaining times of leases that the leader has logged, from which a later leader resumes them.
+    /// Stores the remaining times of leases that the leader has logged, from which a later leader resumes
+    /// them.
     pub(crate) fn checkpoint_leases(&mut self, name: &Key, leases: &[LeaseCheckpoint]) {
         if let Some(collection) = self.all.get_mut(name) {
             leases.iter().for_each(|c| collection.checkpoint_lease(c.lease, c.granted, c.remaining_ms));
@@ -298,15 +311,17 @@ impl Collections {
         removed
     }
 
-    /// Applies a log entry to a collection, which is created if necessary. Returns the result of `change`, and the collection if
-    /// the entry has dropped it. `observer` learns of each change, for the backups and snapshots in progress.
+    /// Applies a log entry to a collection, which is created if necessary. Returns the result of `change`,
+    /// and the collection if the entry has dropped it. `observer` learns of each change, for the backups and
+    /// snapshots in progress.
     pub(crate) fn change<T>(
         &mut self,
         name: &Key,
         observer: &mut dyn Observer,
         change: impl FnOnce(&mut Collection, &mut dyn Observer) -> T,
     ) -> (T, Option<Collection>) {
-        // The collection is out of the totals while it changes, and is added again at the end unless it is dropped.
+        // The collection is out of the totals while it changes, and is added again at the end unless it is
+        // dropped.
         let entry =
             self.all.entry(name.clone()).and_modify(|collection| self.totals.subtract(name, collection));
         let has_existed = matches!(entry, Entry::Occupied(_));
@@ -329,7 +344,8 @@ impl Collections {
         (result, None)
     }
 
-    /// What a snapshot has of each collection besides its keys. Without `with_leases`, the caller sends the leases separately.
+    /// What a snapshot has of each collection besides its keys. Without `with_leases`, the caller sends the
+    /// leases separately.
     pub(crate) fn metadata(&self, with_leases: bool) -> Vec<CollectionMetadata> {
         self.all.iter().map(|(name, c)| c.metadata(name, with_leases)).collect()
     }

@@ -52,7 +52,8 @@ const NODE_ID_BYTES: usize = 10;
 const PARTICIPANT_BYTES: usize = 8;
 /// An upper bound of the encoded length of a key.
 const KEY_LENGTH_BYTES: usize = 4;
-/// What a key of [`Action::Commit`] or [`Action::Lock`] counts for its lengths, its observed state and its intent's tag.
+/// What a key of [`Action::Commit`] or [`Action::Lock`] counts for its lengths, its observed state and its
+/// intent's tag.
 const INTENT_FIELDS_BYTES: usize = 32;
 /// What a key of [`Command::Expire`] counts for its length and its version.
 const EXPIRY_FIELDS_BYTES: usize = 16;
@@ -63,7 +64,8 @@ const COUNTER_BYTES_MAX: usize = 16;
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionSeq {
-    /// The session's ID: the index of the entry that opened it, or the one that the gateway has chosen in a [`SessionName`].
+    /// The session's ID: the index of the entry that opened it, or the one that the gateway has chosen in a
+    /// [`SessionName`].
     pub session: Index,
     /// The operation's sequence number in the session, from 1.
     pub seq: u64,
@@ -71,14 +73,16 @@ pub struct SessionSeq {
     pub acked_up_to: u64,
 }
 
-/// Identifies a *named* session, whose ID the gateway chooses itself. All retries of the opening carry the same name.
+/// Identifies a *named* session, whose ID the gateway chooses itself. All retries of the opening carry the
+/// same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionName {
     /// The session's ID. It is random, like a node's.
     pub session: Index,
     /// Higher than the nonces of the gateway's earlier sessions.
     pub nonce: u64,
-    /// Starts at 1. After a [`CommandResult::NameSpent`], the gateway uses a generation above that result's `generation_floor`.
+    /// Starts at 1. After a [`CommandResult::NameSpent`], the gateway uses a generation above that result's
+    /// `generation_floor`.
     pub generation: u64,
 }
 
@@ -144,7 +148,8 @@ pub enum Command {
     },
     /// Records the members that the partition should have instead of its computed ones.
     OverridePlacement {
-        /// The members, in the order of the partition's replica slots. If there are none, the computed placement applies again.
+        /// The members, in the order of the partition's replica slots. If there are none, the computed
+        /// placement applies again.
         members: Vec<NodeId>,
     },
     /// Records how long the keys with a TTL have lived, in place of an earlier such record.
@@ -168,19 +173,20 @@ pub enum Command {
     },
     /// Lets new collections start with nothing compacted, if no collection was dropped at a revision above 1.
     ///
-    /// A new collection starts at the highest revision of any dropped one, and counts that as compacted. An edit that leaves a
-    /// new collection empty drops it at revision 1, although no history is lost. The effect of that edit must not change, so
-    /// the leader proposes this command to undo it.
+    /// A new collection starts at the highest revision of any dropped one, and counts that as compacted. An
+    /// edit that leaves a new collection empty drops it at revision 1, although no history is lost. The
+    /// effect of that edit must not change, so the leader proposes this command to undo it.
     KeepFirstRevision,
-    /// Opens a client session whose ID the gateway has chosen, so that its writes need not wait for the result.
+    /// Opens a client session whose ID the gateway has chosen, so that its writes need not wait for the
+    /// result.
     OpenNamedSession {
         /// The gateway's node.
         gateway: NodeId,
         /// The session's name.
         name: SessionName,
     },
-    /// Skips ahead after a part of the log was lost, so that the versions which it issued are not reused. Needs feature level
-    /// 7.
+    /// Skips ahead after a part of the log was lost, so that the versions which it issued are not reused.
+    /// Needs feature level 7.
     RaiseVersions {
         /// All later versions and revisions are at least this.
         first: Index,
@@ -189,7 +195,8 @@ pub enum Command {
     History(HistoryStep),
     /// This partition's part of a joint entry. Needs feature level 8.
     Joint(Box<JointPart>),
-    /// [`Command::FinishTx`] for a committed transaction with places, which its events record. Needs feature level 8.
+    /// [`Command::FinishTx`] for a committed transaction with places, which its events record. Needs feature
+    /// level 8.
     FinishPlaced {
         /// The transaction.
         tx: TxId,
@@ -249,7 +256,8 @@ pub enum Action {
         /// The transaction.
         tx: TxId,
     },
-    /// Resolves a commit that cannot proceed: either it committed earlier, or it will not while the ID is kept.
+    /// Resolves a commit that cannot proceed: either it committed earlier, or it will not while the ID is
+    /// kept.
     Resolve {
         /// The commit ID.
         op: CommitId,
@@ -284,23 +292,23 @@ pub enum Action {
     },
     /// Replaces `Commit` and `Decide` from feature level 4 on. It needs no earlier locks in this partition.
     Conclude(Box<Conclusion>),
-    /// Replaces `Resolve` from feature level 4 on, for a commit that its client has marked as repeated. Unlike `Resolve`, it
-    /// does not mistake a forgotten ID for one that never committed.
+    /// Replaces `Resolve` from feature level 4 on, for a commit that its client has marked as repeated.
+    /// Unlike `Resolve`, it does not mistake a forgotten ID for one that never committed.
     Fence {
         /// The commit ID.
         id: CommitId,
         /// Where the transaction read in this partition, before its commit was first sent.
         read: Option<ReadPoint>,
     },
-    /// `Conclude` for a commit with a point, which may include a collection. If it refuses the commit, it records the ID as
-    /// denied.
+    /// `Conclude` for a commit with a point, which may include a collection. If it refuses the commit, it
+    /// records the ID as denied.
     ConcludeOnce(Box<OnceConclusion>),
-    /// Denies a commit with a point, unless it has an outcome. A denial is reported as a [`CommandResult::Conflict`] without
-    /// keys.
+    /// Denies a commit with a point, unless it has an outcome. A denial is reported as a
+    /// [`CommandResult::Conflict`] without keys.
     FenceOnce(OnceTicket),
-    /// Asks the leader of a shared log for a joint entry, which it logs as [`Command::Joint`]. It logs this action only to
-    /// decline. The result is then [`CommandResult::Aborted`], which the session also gives to every other attempt. Needs
-    /// feature level 8.
+    /// Asks the leader of a shared log for a joint entry, which it logs as [`Command::Joint`]. It logs this
+    /// action only to decline. The result is then [`CommandResult::Aborted`], which the session also gives to
+    /// every other attempt. Needs feature level 8.
     ConcludeJointly(Arc<JointCommit>),
 }
 
@@ -335,10 +343,11 @@ pub enum CommandResult {
     Committed,
     /// The session is closed, or the gateway has acknowledged this sequence number. Nothing was applied.
     Closed,
-    /// The result of [`Action::Prepare`] or of a conclusion: the requested values, and whether the changes apply to them. It is
-    /// small, so [`CommandResult::truncated`] leaves it whole.
+    /// The result of [`Action::Prepare`] or of a conclusion: the requested values, and whether the changes
+    /// apply to them. It is small, so [`CommandResult::truncated`] leaves it whole.
     Evaluated(Box<Evaluated>),
-    /// The commit was not applied now. It may have been applied earlier, because the partition may have forgotten its ID.
+    /// The commit was not applied now. It may have been applied earlier, because the partition may have
+    /// forgotten its ID.
     Forgotten,
     /// [`Command::OpenNamedSession`] is refused, and always will be: the session may have been closed.
     NameSpent {
@@ -349,8 +358,8 @@ pub enum CommandResult {
     Concluded(Box<Concluded>),
     /// The result of [`Action::ConcludeJointly`] without a conflict. It is never truncated.
     Joint(Arc<JointResult>),
-    /// [`CommandResult::Evaluated`] with the transaction's place in this log. No command yields it: a replica that keeps a
-    /// history adds the index to its answer, from feature level 8 on.
+    /// [`CommandResult::Evaluated`] with the transaction's place in this log. No command yields it: a replica
+    /// that keeps a history adds the index to its answer, from feature level 8 on.
     EvaluatedAt(Box<Evaluated>, Index),
 }
 
@@ -369,8 +378,9 @@ impl CommandResult {
         }
     }
 
-    /// Whether this result of `action` returns stored values or ranges, as that of a transaction that also reads
-    /// does. The counters that a transaction adds to do not count, as the sum of a single addition does not.
+    /// Whether this result of `action` returns stored values or ranges, as that of a transaction that also
+    /// reads does. The counters that a transaction adds to do not count, as the sum of a single addition does
+    /// not.
     #[inline]
     pub fn has_reads(&self, action: &Action) -> bool {
         let is_long = |value: &Value| value.as_bytes().len() > COUNTER_BYTES_MAX;
@@ -465,13 +475,15 @@ impl CommandResult {
 
     /// The same outcome without keys and values, for a result that is too large to keep or to send.
     ///
-    /// It has a form that applying the action never yields, which [`CommandResult::is_truncated`] recognises. So it
-    /// needs no encoding of its own, and a release that knows nothing of truncation still reads the right outcome.
+    /// It has a form that applying the action never yields, which [`CommandResult::is_truncated`] recognises.
+    /// So it needs no encoding of its own, and a release that knows nothing of truncation still reads the
+    /// right outcome.
     pub fn truncated(&self) -> CommandResult {
         match self {
             CommandResult::Done { version, .. } => CommandResult::Done { version: *version, value: None },
             CommandResult::Refused { refusal, version, value: Some(_) } => {
-                // Only a missing key has neither a value nor a version, so a version above 0 marks the truncation.
+                // Only a missing key has neither a value nor a version, so a version above 0 marks the
+                // truncation.
                 CommandResult::Refused { refusal: *refusal, version: (*version).max(1), value: None }
             }
             CommandResult::Edited(edited) => {
@@ -646,7 +658,8 @@ impl Action {
     /// An upper bound of its encoded keys, values and lists.
     #[inline]
     pub fn size_bytes(&self) -> usize {
-        // The nodes ask for this about twenty times for each write, so the most frequent case is handled inline.
+        // The nodes ask for this about twenty times for each write, so the most frequent case is handled
+        // inline.
         if let Action::Change { key, change: Change::Put { value, .. }, .. } = self {
             return key.as_bytes().len() + value.as_bytes().len();
         }
@@ -690,9 +703,9 @@ impl Action {
         }
     }
 
-    /// Whether a node accepts it even when its memory is full, because it adds no live data. Edits of the ring's own
-    /// collection, which holds users and settings, are accepted too: its size is bounded, and revoking a credential must always
-    /// work.
+    /// Whether a node accepts it even when its memory is full, because it adds no live data. Edits of the
+    /// ring's own collection, which holds users and settings, are accepted too: its size is bounded, and
+    /// revoking a credential must always work.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
             // Giving a key a TTL takes memory for its timer, and removing one does not.

@@ -11,8 +11,8 @@ use crate::records::Records;
 /// Where a pass over one partition continues.
 #[derive(Clone, Debug, Default)]
 pub struct RecordsCursor {
-    /// The collection in which it continues. `None` while it is among the *plain* keys, those outside any collection, which
-    /// come first.
+    /// The collection in which it continues. `None` while it is among the *plain* keys, those outside any
+    /// collection, which come first.
     collection: Option<Key>,
     /// Where it continues among the plain keys or in that collection. `None` is the start.
     key: Option<Key>,

@@ -30,7 +30,8 @@ pub enum BackupChange {
     Delete(BackupPosition),
     /// This entry of a listed scope exists, and has not changed.
     Keep(BackupPosition),
-    /// This collection of a listed partition exists. Its entries are as before, unless other changes name them.
+    /// This collection of a listed partition exists. Its entries are as before, unless other changes name
+    /// them.
     KeepCollection(Key),
     /// The delta names all that exists in this scope, because the deletions there are not known.
     List(ListedScope),
@@ -41,8 +42,8 @@ pub enum BackupChange {
 pub enum ListedScope {
     /// The plain keys of the partition with this number. Each one that exists has a `Put` or a `Keep`.
     Keys(u32),
-    /// The collections of the partition with this number. Each one that exists has a `KeepCollection`. The others have lost
-    /// their keys, leases and quotas.
+    /// The collections of the partition with this number. Each one that exists has a `KeepCollection`. The
+    /// others have lost their keys, leases and quotas.
     Collections(u32),
     /// The keys of a collection. Each one that exists has a `Put` or a `Keep`.
     Items(Key),

@@ -61,12 +61,14 @@ impl Listing {
     }
 }
 
-/// An error is no failure. It ends the slice early, because the budget is used up or the work would take too long.
+/// An error is no failure. It ends the slice early, because the budget is used up or the work would take too
+/// long.
 type Written = Result<(), SliceEnd>;
 /// Writes the items of one kind from a cursor on.
 type Section<T> = fn(&T, &DigestCursor, &mut DigestWriter) -> Written;
 
-/// The sections, in order. The position in this list is [`DigestCursor::section`], so new ones go at the end (invariant 2).
+/// The sections, in order. The position in this list is [`DigestCursor::section`], so new ones go at the end
+/// (invariant 2).
 const SECTIONS: [Section<Records>; 16] = [
     partition,
     sessions,
@@ -123,8 +125,8 @@ impl DigestCursor {
 }
 
 impl Records {
-    /// Hashes about `bytes_max` of the state, from a cursor or from its start. Returns `None` if that would take too long,
-    /// because much compacted history has yet to be purged.
+    /// Hashes about `bytes_max` of the state, from a cursor or from its start. Returns `None` if that would
+    /// take too long, because much compacted history has yet to be purged.
     pub fn digest(&self, from: Option<&DigestCursor>, bytes_max: usize) -> Option<Digest> {
         let mut to = DigestWriter::new(bytes_max);
         let next = match self.write_slice(from, &mut to) {
@@ -177,7 +179,8 @@ fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Writ
     to.item(NO_KEY, NO_ID, &fields, NO_VALUE)
 }
 
-/// The client sessions, by which retried writes are applied only once. Of a cached result, only the sequence number is hashed.
+/// The client sessions, by which retried writes are applied only once. Of a cached result, only the sequence
+/// number is hashed.
 fn sessions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (index, session) in records.sessions.iter().filter(|(index, _)| *index >= from.id[0]) {
         let mut fields = vec![session.gateway.0, session.nonce, session.acked_up_to];
@@ -227,7 +230,8 @@ fn commits(ids: &CommitIds, from: &DigestCursor, to: &mut DigestWriter) -> Writt
     Ok(())
 }
 
-/// The same for the commits that carry a *point*, a log position from before they were first sent. They have their own table.
+/// The same for the commits that carry a *point*, a log position from before they were first sent. They have
+/// their own table.
 fn commits_with_points(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
     commits(&tx_state.once_ids, from, to)

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 /// Small fields are collected up to this size, because the CRC instructions need long inputs.
 const BUFFER_BYTES: usize = 4 << 10;
-/// A slice is given up after this many calls of `DigestWriter::skip`, because they take time but use none of its budget.
+/// A slice is given up after this many calls of `DigestWriter::skip`, because they take time but use none of
+/// its budget.
 const SKIPPED_MAX: usize = 500_000;
 /// A listing has only the size and the hash of a larger value.
 const LISTED_VALUE_BYTES_MAX: usize = 16 << 10;
@@ -98,7 +99,8 @@ pub(crate) enum SliceEnd {
 
 /// Hashes the items of one slice.
 pub(crate) struct DigestWriter {
-    /// The `section` and the `collection` in the names of the following items. The caller sets them as it walks the state.
+    /// The `section` and the `collection` in the names of the following items. The caller sets them as it
+    /// walks the state.
     pub(crate) section: u8,
     pub(crate) collection: Key,
     /// The items so far, if they are to be listed.
@@ -124,7 +126,8 @@ impl DigestWriter {
         }
     }
 
-    /// Adds an item, unless the slice is full. `key` and `id` name it, and `fields` and `value` are its contents.
+    /// Adds an item, unless the slice is full. `key` and `id` name it, and `fields` and `value` are its
+    /// contents.
     pub(crate) fn item(
         &mut self,
         key: &[u8],
@@ -161,15 +164,16 @@ impl DigestWriter {
         Ok(())
     }
 
-    /// Counts something that is not hashed because other replicas may have freed it already: an emptied collection, or a key
-    /// with only compacted history. It uses none of the budget, since the slice must end at the same item on every replica.
+    /// Counts something that is not hashed because other replicas may have freed it already: an emptied
+    /// collection, or a key with only compacted history. It uses none of the budget, since the slice must end
+    /// at the same item on every replica.
     pub(crate) fn skip(&mut self) -> Result<(), SliceEnd> {
         self.skipped += 1;
         if self.skipped > SKIPPED_MAX { Err(SliceEnd::GivenUp) } else { Ok(()) }
     }
 
-    /// Returns the slice's hash. That includes `has_more`, whether any item follows the slice, because a replica may have lost
-    /// exactly the items after a full slice.
+    /// Returns the slice's hash. That includes `has_more`, whether any item follows the slice, because a
+    /// replica may have lost exactly the items after a full slice.
     pub(crate) fn finish(mut self, has_more: bool) -> u32 {
         self.buffer.push(u8::from(has_more));
         self.crc.update(&self.buffer);

@@ -51,16 +51,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PURGE_INTERVAL: Duration = Duration::from_millis(1);
 /// How many times a collection's revision is sampled per history retention period.
 const SAMPLES_PER_RETENTION: u32 = 8;
-/// The timers of overwritten keys and revoked leases are obsolete. `upkeep` removes them early once there are more of them than
-/// a quarter of the live keys and leases with a TTL, plus this number.
+/// The timers of overwritten keys and revoked leases are obsolete. `upkeep` removes them early once there are
+/// more of them than a quarter of the live keys and leases with a TTL, plus this number.
 const STALE_TIMERS_MAX: usize = 64;
-/// How many timers an election or a write starts or examines at once. [`ExpiryTimers::settle`] does the rest in later calls,
-/// because a node may win a thousand elections together.
+/// How many timers an election or a write starts or examines at once. [`ExpiryTimers::settle`] does the rest
+/// in later calls, because a node may win a thousand elections together.
 const IMMEDIATE_STEPS: usize = 16;
 /// The most checks of renewed or obsolete timers that one call skips, which bounds its time.
 const SKIPPED_CHECKS_MAX: usize = 2048;
-/// Ending a lease is a small command that may delete many keys. So each `WORK_PER_ROUND_BYTE` of its estimated work
-/// (`Records::work_bytes`) count as one more byte towards the size of its round.
+/// Ending a lease is a small command that may delete many keys. So each `WORK_PER_ROUND_BYTE` of its
+/// estimated work (`Records::work_bytes`) count as one more byte towards the size of its round.
 const WORK_PER_ROUND_BYTE: usize = 32;
 
 /// The deadline of a timer that starts without any time left.
@@ -176,8 +176,8 @@ impl ExpiryTimers {
         }
     }
 
-    /// The timers of a new leader. `applied` is the version of the last entry in `records`. Only the first few timers of keys
-    /// and leases are started here, and [`ExpiryTimers::settle`] starts the others.
+    /// The timers of a new leader. `applied` is the version of the last entry in `records`. Only the first
+    /// few timers of keys and leases are started here, and [`ExpiryTimers::settle`] starts the others.
     pub fn start(
         now: Time,
         records: &Records,
@@ -208,8 +208,9 @@ impl ExpiryTimers {
         timers
     }
 
-    /// Takes over the samples from this node's earlier terms as the leader, for the collections that still exist. Otherwise
-    /// history would never become old enough to be compacted while terms are shorter than the retention.
+    /// Takes over the samples from this node's earlier terms as the leader, for the collections that still
+    /// exist. Otherwise history would never become old enough to be compacted while terms are shorter than
+    /// the retention.
     pub fn continue_samples(&mut self, mut earlier: EarlierSamples) {
         for (name, samples) in &mut self.revision_samples {
             if let Some(mut all) = earlier.0.remove(name) {
@@ -232,7 +233,8 @@ impl ExpiryTimers {
         self.starting.is_some() || self.checks.first().is_some_and(|check| check.at == OVERDUE)
     }
 
-    /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease or a restore.
+    /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease or a
+    /// restore.
     pub fn schedule(&mut self, now: Time, records: &Records, expiring: Expiring, ttl: Duration) {
         if let Expiring::Key(_, version) = expiring {
             self.key_starts.record(now, version);
@@ -284,8 +286,8 @@ impl ExpiryTimers {
         self.key_starts.age_ms(now, version)
     }
 
-    /// Whether the next renewal of this lease has to be logged. Otherwise a new leader would resume from the shorter remaining
-    /// time in the log, and end the lease early (invariant 2).
+    /// Whether the next renewal of this lease has to be logged. Otherwise a new leader would resume from the
+    /// shorter remaining time in the log, and end the lease early (invariant 2).
     pub fn is_checkpointed(&self, lease: &Expiring) -> bool {
         self.timers.get(lease).is_some_and(|timer| timer.is_checkpointed)
     }
@@ -330,7 +332,8 @@ impl ExpiryTimers {
         next_check.into_iter().chain(self.next_checkpoint).min()
     }
 
-    /// The number of checks that are due, counted up to `SKIPPED_CHECKS_MAX`. The caller uses it to limit its work.
+    /// The number of checks that are due, counted up to `SKIPPED_CHECKS_MAX`. The caller uses it to limit its
+    /// work.
     pub fn due_checks(&self, now: Time) -> usize {
         self.checks.iter().take(SKIPPED_CHECKS_MAX).take_while(|check| check.at <= now).count()
     }
@@ -341,7 +344,8 @@ impl ExpiryTimers {
         self.has_expired(now, records, &mut skipped) || self.next_checkpoint.is_some_and(|at| at <= now)
     }
 
-    /// Skips the checks of timers that were renewed or are obsolete. Returns whether the timer of the next check has expired.
+    /// Skips the checks of timers that were renewed or are obsolete. Returns whether the timer of the next
+    /// check has expired.
     fn has_expired(&mut self, now: Time, records: &Records, skipped: &mut usize) -> bool {
         while *skipped < SKIPPED_CHECKS_MAX
             && let Some(check) = self.checks.first()
@@ -403,7 +407,8 @@ impl ExpiryTimers {
         commands
     }
 
-    /// Whether the periodic checkpoint was due at `at`. If so, the next one is scheduled while there are long TTLs.
+    /// Whether the periodic checkpoint was due at `at`. If so, the next one is scheduled while there are long
+    /// TTLs.
     pub fn take_checkpoint_due(&mut self, at: Time, records: &Records) -> bool {
         if self.next_checkpoint.take_if(|due| *due <= at).is_none() {
             return false;
@@ -421,8 +426,8 @@ impl ExpiryTimers {
         self.long_leases_until > at && records.collections().leases_after(None).next().is_some()
     }
 
-    /// The commands that log the remaining times as of `at`: of all TTLs, or `only_long` ones. The caller proposes them, and
-    /// then those of [`ExpiryTimers::more_checkpoints`].
+    /// The commands that log the remaining times as of `at`: of all TTLs, or `only_long` ones. The caller
+    /// proposes them, and then those of [`ExpiryTimers::more_checkpoints`].
     pub fn checkpoints(
         &mut self,
         at: Time,
@@ -439,7 +444,8 @@ impl ExpiryTimers {
                 commands.push(Command::CheckpointKeyAges { ages });
             }
         }
-        // A pass that is still running continues from its position, and covers short TTLs if either request wants them.
+        // A pass that is still running continues from its position, and covers short TTLs if either request
+        // wants them.
         let pass = self.lease_pass.get_or_insert(LeasePass { at, only_long, after: None });
         pass.at = at;
         pass.only_long = only_long && pass.only_long;
@@ -447,7 +453,8 @@ impl ExpiryTimers {
         commands
     }
 
-    /// Whether the last checkpoint still has leases to log, for which [`ExpiryTimers::more_checkpoints`] has to be called.
+    /// Whether the last checkpoint still has leases to log, for which [`ExpiryTimers::more_checkpoints`] has
+    /// to be called.
     pub fn is_checkpointing(&self) -> bool {
         self.lease_pass.is_some()
     }
@@ -499,7 +506,8 @@ impl ExpiryTimers {
             }
             let Some(outdated) = outdated else { continue };
             let latest = records.collections().get(name).revision();
-            // The later revisions need a sample too, or they would never be compacted if the collection stays idle.
+            // The later revisions need a sample too, or they would never be compacted if the collection stays
+            // idle.
             if samples.is_empty() && outdated < latest {
                 samples.push_back(RevisionSample { at: now, revision: latest });
             }

@@ -28,18 +28,20 @@ const PERIOD_S: u64 = 1 << 12;
 pub enum VersionScale {
     /// That of a new ring, with 13 or 14 digits.
     Short,
-    /// That of release 0.9, with 16 digits. Until the year 2242 it is below 2^53, which JavaScript's numbers hold exactly.
+    /// That of release 0.9, with 16 digits. Until the year 2242 it is below 2^53, which JavaScript's numbers
+    /// hold exactly.
     Long,
 }
 
 impl VersionScale {
-    /// The scale on which data with this version continues. A ring that counts from 1 is older than the short scale, so its
-    /// clients may hold long versions from an earlier restore of its backups.
+    /// The scale on which data with this version continues. A ring that counts from 1 is older than the short
+    /// scale, so its clients may hold long versions from an earlier restore of its backups.
     pub fn of(version: Index) -> VersionScale {
         if SHORT_VERSIONS.contains(&version) { VersionScale::Short } else { VersionScale::Long }
     }
 
-    /// A partition's versions overtake the clock only if it has written more than this on average since it began.
+    /// A partition's versions overtake the clock only if it has written more than this on average since it
+    /// began.
     const fn versions_per_second(self) -> u64 {
         match self {
             VersionScale::Short => 1 << 16,
@@ -58,7 +60,8 @@ impl VersionScale {
         start.saturating_add(of_seconds).saturating_add(of_milliseconds)
     }
 
-    /// A round number of versions. A salvage moves the registry's revision into a later period, which its agents notice.
+    /// A round number of versions. A salvage moves the registry's revision into a later period, which its
+    /// agents notice.
     pub const fn period(self) -> u64 {
         PERIOD_S * self.versions_per_second()
     }
@@ -66,11 +69,12 @@ impl VersionScale {
 
 /// The first version after a restore or a salvage at `unix_ms`, from data that has no version above `floor`.
 ///
-/// Exceeding `floor` is not enough: the original ring went on writing after that data was copied, and so did any ring that was
-/// restored from it before. The clock's version is above both.
+/// Exceeding `floor` is not enough: the original ring went on writing after that data was copied, and so did
+/// any ring that was restored from it before. The clock's version is above both.
 ///
-/// The exception is a `floor` with a recovery epoch in the bits from 52 up. Releases before 0.9 raised their versions that way,
-/// far ahead of the clock. The clock's version is then added to the start of the next epoch.
+/// The exception is a `floor` with a recovery epoch in the bits from 52 up. Releases before 0.9 raised their
+/// versions that way, far ahead of the clock. The clock's version is then added to the start of the next
+/// epoch.
 pub fn first_version(floor: Index, unix_ms: u64) -> Index {
     let (scale, epoch) = (VersionScale::of(floor), recovery_epoch(floor));
     let epoch_start = if epoch == 0 { 0 } else { (epoch + 1).saturating_mul(1 << RECOVERY_EPOCH_SHIFT) };

@@ -30,7 +30,8 @@ impl Garbage {
         self.add_pieces(items.len(), items.map(|_| 1));
     }
 
-    /// Takes a structure of this many items. Each call of the iterator's `next` frees some of them, and returns their number.
+    /// Takes a structure of this many items. Each call of the iterator's `next` frees some of them, and
+    /// returns their number.
     pub(crate) fn add_pieces(
         &mut self,
         items: usize,

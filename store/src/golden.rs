@@ -1,5 +1,5 @@
-//! Pins the commands of feature level 2, their effect, and snapshot metadata in parts. Peers exchange these bytes, and
-//! data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
+//! Pins the commands of feature level 2, their effect, and snapshot metadata in parts. Peers exchange these
+//! bytes, and data directories hold them. Once released, `golden/level-2.txt` is never regenerated.
 
 mod clock_versions;
 mod history;

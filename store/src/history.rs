@@ -45,7 +45,8 @@ use serde::{Deserialize, Serialize};
 /// A logged change of a partition's history. It changes no data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryStep {
-    /// Replaces the rules, unless the partition has those of the same or a later revision. A new rule starts after this entry.
+    /// Replaces the rules, unless the partition has those of the same or a later revision. A new rule starts
+    /// after this entry.
     SetRules(Rules),
     /// Discards old events.
     Trim(Trim),
@@ -147,11 +148,13 @@ impl History {
         self.revision = rules.revision;
         let mut former = core::mem::replace(&mut self.queues, Vec::with_capacity(rules.all.len()));
         for rule in &rules.all {
-            // A rule that is out of order or covered by another is skipped (invariant 4). A logged command must not panic.
+            // A rule that is out of order or covered by another is skipped (invariant 4). A logged command
+            // must not panic.
             if !self.admits(rule) {
                 continue;
             }
-            // A rule that stays keeps its queue with the events. A new one starts empty, with its floor at this entry.
+            // A rule that stays keeps its queue with the events. A new one starts empty, with its floor at
+            // this entry.
             let queue = match former.iter().position(|queue| queue.rule.is_same(rule)) {
                 Some(place) => Queue { rule: rule.clone(), ..former.swap_remove(place) },
                 None => {
@@ -171,7 +174,8 @@ impl History {
         self.queues.last().is_none_or(follows)
     }
 
-    /// Discards all events, because a restore at the log index `index` has replaced the data without recording events.
+    /// Discards all events, because a restore at the log index `index` has replaced the data without
+    /// recording events.
     pub(crate) fn restart(&mut self, index: Index, garbage: &mut Garbage) {
         for queue in &mut self.queues {
             queue.restart(Floor { index, loss: Loss::Restore }, garbage);
@@ -186,7 +190,8 @@ impl History {
         self.last_index = newest.map(|event| event.index).fold(self.last_index, Index::max);
     }
 
-    /// Hands the events to `garbage`, which frees them a few at a time, so that no step of the node takes long.
+    /// Hands the events to `garbage`, which frees them a few at a time, so that no step of the node takes
+    /// long.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         self.queues.into_iter().for_each(|mut queue| queue.clear(garbage));
     }

@@ -11,13 +11,14 @@ use std::sync::Arc;
 /// The first byte of internal keys. It never occurs in UTF-8, so clients cannot address them.
 pub const RESERVED: u8 = 0xff;
 
-/// The name of the ring's own collection, which holds users and definitions. Its first byte never occurs in UTF-8, so clients
-/// cannot name it.
+/// The name of the ring's own collection, which holds users and definitions. Its first byte never occurs in
+/// UTF-8, so clients cannot name it.
 pub const RING_COLLECTION: &[u8] = b"\xfering";
-/// The key of the ring's layout in its own collection. Unlike the other records there, it does not count as data.
+/// The key of the ring's layout in its own collection. Unlike the other records there, it does not count as
+/// data.
 pub const LAYOUT_KEY: &[u8] = b"layout";
-/// A shared lock on this key flags the other locks of its holder as those of a transaction that has listed plain keys. The key
-/// itself never exists. Needs feature level 8.
+/// A shared lock on this key flags the other locks of its holder as those of a transaction that has listed
+/// plain keys. The key itself never exists. Needs feature level 8.
 pub const LISTING_FLAG: &[u8] = b"\xfflisting";
 
 /// Keys up to this length are stored inline. With its length and its tag, such a key takes three words.
@@ -135,8 +136,9 @@ impl Ord for Key {
         if let (KeyRepr::Inline { len: a_len, bytes: a }, KeyRepr::Inline { len: b_len, bytes: b }) =
             (&self.0, &other.0)
         {
-            // Inline keys are zero-padded, so they compare as two numbers, without `memcmp`: the first 16 bytes, and the last 8,
-            // which overlap them. If both numbers are equal, the shorter key is a prefix of the longer one.
+            // Inline keys are zero-padded, so they compare as two numbers, without `memcmp`: the first 16
+            // bytes, and the last 8, which overlap them. If both numbers are equal, the shorter key is a
+            // prefix of the longer one.
             let head = |bytes: &[u8; INLINE_MAX]| bytes.first_chunk().copied().map(u128::from_be_bytes);
             let tail = |bytes: &[u8; INLINE_MAX]| bytes.last_chunk().copied().map(u64::from_be_bytes);
             return head(a).cmp(&head(b)).then_with(|| (tail(a), a_len).cmp(&(tail(b), b_len)));

@@ -26,7 +26,8 @@ use ring::Time;
 const STEP_MS: i64 = 50;
 /// A merge may make a key seem younger by its age divided by this (invariant 2).
 const PRECISION: i64 = 32;
-/// Steps are merged when there are this many. Merging always helps, since ten years of writes need fewer steps.
+/// Steps are merged when there are this many. Merging always helps, since ten years of writes need fewer
+/// steps.
 const STEPS_MAX: usize = 2048;
 
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +45,8 @@ impl Step {
     }
 }
 
-/// The steps of one partition, oldest first. Its methods take a `Time` in microseconds, and compute in milliseconds.
+/// The steps of one partition, oldest first. Its methods take a `Time` in microseconds, and compute in
+/// milliseconds.
 #[derive(Debug, Default)]
 pub(crate) struct KeyStarts {
     steps: Vec<Step>,
@@ -55,8 +57,8 @@ pub(crate) fn signed(ms: u64) -> i64 {
 }
 
 impl KeyStarts {
-    /// The steps of a new leader, from the logged ages. The later keys, up to the current version `applied`, count as written
-    /// now.
+    /// The steps of a new leader, from the logged ages. The later keys, up to the current version `applied`,
+    /// count as written now.
     pub(crate) fn resume(now: Time, logged: &[KeyAge], applied: Index) -> KeyStarts {
         let now_ms = signed(now.0.div_ceil(1000));
         let step = |age: &KeyAge| Step { up_to: age.up_to, began_ms: now_ms - signed(age.age_ms) };
@@ -95,12 +97,13 @@ impl KeyStarts {
         step.age_ms(signed(now.0 / 1000))
     }
 
-    /// The steps after merging each into the next one, where that costs its keys at most one part in `precision` of their age.
+    /// The steps after merging each into the next one, where that costs its keys at most one part in
+    /// `precision` of their age.
     fn merged(&self, now_ms: i64, precision: i64) -> Vec<Step> {
         let mut kept: Vec<Step> = Vec::new();
         for step in &self.steps {
-            // The keys of the last kept step began after `before`. So merging that step into this one takes at most the time
-            // between `before` and this step from their age.
+            // The keys of the last kept step began after `before`. So merging that step into this one takes
+            // at most the time between `before` and this step from their age.
             if let [.., before, _] = kept[..]
                 && step.began_ms.saturating_sub(before.began_ms)
                     <= now_ms.saturating_sub(step.began_ms) / precision
@@ -144,8 +147,8 @@ impl KeyStarts {
         self.steps.iter().map(|step| step.up_to)
     }
 
-    /// The ages to log at `at`, with less precision if there would be more than `count_max`. Ages of zero are left out, since
-    /// `resume` assumes them.
+    /// The ages to log at `at`, with less precision if there would be more than `count_max`. Ages of zero are
+    /// left out, since `resume` assumes them.
     pub(crate) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
         let now_ms = signed(at.0 / 1000);
         let steps = self.fitted(now_ms, count_max);

@@ -71,7 +71,8 @@ impl<'a, F> Stored<'a, F> {
     }
 }
 
-/// The approximate memory of the last version of each live entry. It does not depend on the order of past changes.
+/// The approximate memory of the last version of each live entry. It does not depend on the order of past
+/// changes.
 #[derive(Clone, Copy, Debug, Default)]
 struct LiveMemory {
     bytes: usize,
@@ -144,7 +145,8 @@ impl<F: Fields> PackedMap<F> {
         leaf.search(key).ok().map(|position| leaf.entry(position))
     }
 
-    /// The first key from `start` on or, in reverse, the last one before `end`. Unlike a cursor, it computes no rank.
+    /// The first key from `start` on or, in reverse, the last one before `end`. Unlike a cursor, it computes
+    /// no rank.
     #[inline]
     pub(crate) fn first_key(&self, start: &Key, end: Option<&Key>, is_reversed: bool) -> Option<&Key> {
         if is_reversed { self.root.last_before(end) } else { self.root.first_from(start) }
@@ -165,8 +167,8 @@ impl<F: Fields> PackedMap<F> {
         Cursor::new(&self.root, first..end)
     }
 
-    /// The entries after `after`, in order. It skips the subtrees in which no revision is above `floor`, but may still return
-    /// older entries from the other subtrees.
+    /// The entries after `after`, in order. It skips the subtrees in which no revision is above `floor`, but
+    /// may still return older entries from the other subtrees.
     pub(crate) fn iter_newer(
         &self,
         after: Option<&Key>,
@@ -246,13 +248,14 @@ impl<F: Fields> PackedMap<F> {
         self.retain_versions(key, 0..0);
     }
 
-    /// Lets `heap` move the allocations of the entries from a key on, to empty sparse pages of memory (`crate::defragment`). If
-    /// `heap` runs out of its budget first, returns the key at which to continue.
+    /// Lets `heap` move the allocations of the entries from a key on, to empty sparse pages of memory
+    /// (`crate::defragment`). If `heap` runs out of its budget first, returns the key at which to continue.
     pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.root.defragment(&from.unwrap_or_else(|| Key::new(b"")), heap)
     }
 
-    /// Hands the map to `garbage`, which frees it a few leaves at a time, so that dropping a large map does not stall the node.
+    /// Hands the map to `garbage`, which frees it a few leaves at a time, so that dropping a large map does
+    /// not stall the node.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         garbage.add_pieces(self.len(), self.root.into_leaves().map(|leaf| leaf.len()));
     }

@@ -24,14 +24,15 @@ use serde::{Deserialize, Serialize};
 pub const OPERATIONS_MAX: usize = 1000;
 /// The most bytes that the `copy` operations of one patch may duplicate. Each can double the document.
 pub const COPIED_BYTES_MAX: usize = 256 << 10;
-/// The most bytes that a patch may process, because it blocks the event loop. The document counts once for each operation
-/// of a JSON Patch. For a merge patch, each object that it changes counts.
+/// The most bytes that a patch may process, because it blocks the event loop. The document counts once for
+/// each operation of a JSON Patch. For a merge patch, each object that it changes counts.
 pub const WORK_BYTES_MAX: usize = 64 << 20;
 
 /// A change to a part of a document.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Patch {
-    /// A JSON Merge Patch (RFC 7396): the members to set, with null for those to remove. It creates a missing key.
+    /// A JSON Merge Patch (RFC 7396): the members to set, with null for those to remove. It creates a missing
+    /// key.
     Merge(Value),
     /// A JSON Patch (RFC 6902): a list of operations.
     Operations(Value),

@@ -30,7 +30,8 @@ impl paxos::Payload for Command {
 /// The memory of an action's lists. With small keys and values, it is several times the encoded size.
 #[inline]
 fn list_bytes(action: &Action) -> usize {
-    // This commit can have both plain keys and a part in a collection. Any other action has at most one of the two.
+    // This commit can have both plain keys and a part in a collection. Any other action has at most one of
+    // the two.
     if let Action::ConcludeOnce(conclusion) = action {
         let of_part = conclusion.collection.as_ref().map_or(0, part_list_bytes);
         size_of_val(conclusion.accesses.keys.as_slice()) + of_part

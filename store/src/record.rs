@@ -5,9 +5,9 @@ use crate::packed_map::Stored;
 use crate::value::{Value, ValueRef};
 use serde::{Deserialize, Serialize};
 
-/// The index of an entry in its partition's log. A key's version and a collection's revision have this type too: each is the
-/// index of the entry that wrote it, plus an offset. Restores and recoveries raise the offset, so that no version is used
-/// twice.
+/// The index of an entry in its partition's log. A key's version and a collection's revision have this type
+/// too: each is the index of the entry that wrote it, plus an offset. Restores and recoveries raise the
+/// offset, so that no version is used twice.
 pub type Index = u64;
 
 /// The state of a plain key. Records without a value are not stored.

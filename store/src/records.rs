@@ -79,8 +79,8 @@ const TTL_OVERHEAD_BYTES: usize = 150;
 const OUTCOME_BYTES: usize = 64;
 /// What a commit ID takes beyond that, in the list by age.
 const ID_OVERHEAD_BYTES: usize = 32;
-/// This much of the state for retries is not counted. Even an idle partition keeps the last result of each session, and that is
-/// part of the fixed overhead of a replica.
+/// This much of the state for retries is not counted. Even an idle partition keeps the last result of each
+/// session, and that is part of the fixed overhead of a replica.
 const IDLE_BYTES: usize = 4 << 10;
 
 /// The state of one partition.
@@ -92,12 +92,13 @@ pub struct Records {
     pub(crate) sessions: ClientSessions,
     /// The exclusive locks.
     pub(crate) locks: BTreeMap<Key, Lock>,
-    /// Shared locks and the other state of transactions that older releases lack (before the ring's feature level 4).
+    /// Shared locks and the other state of transactions that older releases lack (before the ring's feature
+    /// level 4).
     pub(crate) tx_state: Option<Box<TxState>>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
-    /// The recent commit IDs, by which a client's retry is recognised. The IDs of commits that also carry a log position
-    /// (`records::once`) are in `tx_state` instead.
+    /// The recent commit IDs, by which a client's retry is recognised. The IDs of commits that also carry a
+    /// log position (`records::once`) are in `tx_state` instead.
     pub(crate) commits: CommitIds,
     /// The version of the last entry that removed a plain key.
     pub(crate) removed: Index,
@@ -122,8 +123,8 @@ pub struct Records {
     pub(crate) garbage: Garbage,
     /// The last entry that was applied to this copy of the state.
     applied: Index,
-    /// The names of the latest changed keys, for watches and incremental backups. The caller trims it, and starts it again when
-    /// the state comes from a snapshot.
+    /// The names of the latest changed keys, for watches and incremental backups. The caller trims it, and
+    /// starts it again when the state comes from a snapshot.
     pub change_log: ChangeLog,
     /// When the TTLs began, as far as this replica knows.
     pub(crate) ttl_starts: Option<Box<TtlStarts>>,
@@ -225,9 +226,9 @@ impl Records {
         self.records.len() + self.collections.key_count()
     }
 
-    /// Whether there is no client data: no key, no collection (which may hold only leases or history), no locked key whose
-    /// transaction may have committed, and no restore in progress. The ring's own record of its number of replicas does not
-    /// count.
+    /// Whether there is no client data: no key, no collection (which may hold only leases or history), no
+    /// locked key whose transaction may have committed, and no restore in progress. The ring's own record of
+    /// its number of replicas does not count.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
             && !self.collections.has_data()
@@ -267,8 +268,8 @@ impl Records {
         &self.history
     }
 
-    /// Frees the values that a collection's latest revision replaced, if it is compacted up to there. No command can see them, so this
-    /// needs no log entry.
+    /// Frees the values that a collection's latest revision replaced, if it is compacted up to there. No
+    /// command can see them, so this needs no log entry.
     pub fn release_history(&mut self, collection: &Key) {
         self.collections.maintain(collection, Collection::release);
     }
@@ -285,7 +286,8 @@ impl Records {
         self.has_no_open_transactions() && self.commit_ids_len() == 0
     }
 
-    /// Approximate memory use of keys, TTLs, locks, collections, events, cached results, decisions and commit IDs.
+    /// Approximate memory use of keys, TTLs, locks, collections, events, cached results, decisions and commit
+    /// IDs.
     #[inline]
     pub fn bytes(&self) -> usize {
         let for_retries =
@@ -298,8 +300,8 @@ impl Records {
             + for_retries.saturating_sub(IDLE_BYTES)
     }
 
-    /// The memory that the state takes beyond `Records::bytes`. It counts when a node admits new writes, but not when a node
-    /// decides whether it has room for existing data.
+    /// The memory that the state takes beyond `Records::bytes`. It counts when a node admits new writes, but
+    /// not when a node decides whether it has room for existing data.
     #[inline]
     pub fn overhead_bytes(&self) -> usize {
         self.records.rounding_bytes()
@@ -318,7 +320,8 @@ impl Records {
         self.records_from(Bound::Unbounded)
     }
 
-    /// The plain keys from `start` on, in order, with those that a transaction has locked in order to create them.
+    /// The plain keys from `start` on, in order, with those that a transaction has locked in order to create
+    /// them.
     pub fn keys_from<'a>(
         &'a self,
         start: Bound<&Key>,
@@ -409,7 +412,8 @@ impl Records {
         })
     }
 
-    /// The first invariant that a command or a snapshot has violated. The state must then not be used any more.
+    /// The first invariant that a command or a snapshot has violated. The state must then not be used any
+    /// more.
     pub fn violation(&self) -> Option<&'static str> {
         self.violation.or(self.collections.violation)
     }
@@ -419,13 +423,14 @@ impl Records {
         &self.sessions
     }
 
-    /// The members that the partition should have instead of its computed ones. Empty if there is no override.
+    /// The members that the partition should have instead of its computed ones. Empty if there is no
+    /// override.
     pub fn placement_override(&self) -> &[NodeId] {
         &self.placement_override
     }
 
-    /// The decisions whose coordinator (the gateway that ran the transaction) has lost its session, each with that session and
-    /// its sequence number. The leader must deliver them to the participants in its place.
+    /// The decisions whose coordinator (the gateway that ran the transaction) has lost its session, each with
+    /// that session and its sequence number. The leader must deliver them to the participants in its place.
     pub fn orphaned_decisions(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
         let decisions = self.decisions.iter().map(|((session, seq), decision)| (*session, *seq, decision));
         decisions.filter(move |(session, _, _)| self.sessions.get(*session).is_none())
@@ -442,7 +447,8 @@ impl Records {
         }
         let version = self.version_at(index);
         match command {
-            // Nothing expires or is compacted while a restore has closed the partition. TTLs start to run when it opens.
+            // Nothing expires or is compacted while a restore has closed the partition. TTLs start to run
+            // when it opens.
             Command::Expire { .. }
             | Command::ExpireLease { .. }
             | Command::Compact { .. }
@@ -452,7 +458,8 @@ impl Records {
             {
                 return CommandResult::Aborted;
             }
-            // No client can renew anything in a demoted ring, whose last backup must still have all locks and sessions.
+            // No client can renew anything in a demoted ring, whose last backup must still have all locks and
+            // sessions.
             Command::Expire { .. } | Command::ExpireLease { .. } if self.is_demoted() => {
                 return CommandResult::Aborted;
             }
@@ -524,7 +531,8 @@ impl Records {
     }
 
     fn checkpoint_key_ages(&mut self, version: Index, ages: &[KeyAge]) {
-        // Ages are logged for versions that exist already. Without a key that has a TTL, there is nothing to keep them for.
+        // Ages are logged for versions that exist already. Without a key that has a TTL, there is nothing to
+        // keep them for.
         if !KeyAge::are_ordered(ages) || ages.last().is_some_and(|age| age.up_to >= version) {
             self.violate("the ages of keys are out of order, or cover later versions");
         } else if !self.expiring.is_empty() {
@@ -540,8 +548,8 @@ impl Records {
             SeqStatus::New => {}
         }
         if !self.decisions.is_empty() {
-            // The decisions that the gateway has acknowledged can go: it does that only after every participant has applied
-            // them.
+            // The decisions that the gateway has acknowledged can go: it does that only after every
+            // participant has applied them.
             let acked_up_to = self.sessions.get(seq.session).map_or(0, |session| session.acked_up_to);
             let acknowledged = (seq.session, 0)..=(seq.session, acked_up_to);
             self.decisions.extract_if(acknowledged, |_, _| true).for_each(drop);
@@ -561,8 +569,9 @@ impl Records {
     fn execute(&mut self, version: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match action {
             Action::Restore { id, step } => self.restore(version, *id, step),
-            // The action was proposed before the restore closed the partition, and the gateway retries it in a new session. The
-            // ring's own collection, which has its users and settings, is not restored and stays open.
+            // The action was proposed before the restore closed the partition, and the gateway retries it in
+            // a new session. The ring's own collection, which has its users and settings, is not restored and
+            // stays open.
             _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
             _ if self.is_fenced(action) => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(version, collection, *above),
@@ -579,8 +588,9 @@ impl Records {
                     self.change_collection(collection, |c, observer| c.edit(version, edit, observer));
                 CommandResult::Edited(Box::new(edited))
             }
-            // `Commit`, `Conclude` and `ConcludeOnce` all commit a transaction, and first look for a recorded outcome of its
-            // commit ID. A retry of a finished commit thus neither waits for a lock nor conflicts with its own writes.
+            // `Commit`, `Conclude` and `ConcludeOnce` all commit a transaction, and first look for a recorded
+            // outcome of its commit ID. A retry of a finished commit thus neither waits for a lock nor
+            // conflicts with its own writes.
             Action::Commit { keys, op } => self
                 .recorded_outcome(*op)
                 .or_else(|| self.find_lock(action))
@@ -597,7 +607,8 @@ impl Records {
                 .find_prior_outcome(conclusion)
                 .or_else(|| self.find_lock(action))
                 .unwrap_or_else(|| self.conclude(version, conclusion)),
-            // A fence makes sure that a commit with this ID is not applied from now on, and tells whether it was before.
+            // A fence makes sure that a commit with this ID is not applied from now on, and tells whether it
+            // was before.
             Action::Fence { id, read } => self.fence(version, *id, *read),
             Action::ConcludeOnce(conclusion) => self
                 .find_prior_verdict(conclusion)

@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 /// The highest version to which a partition can be raised. It leaves space below etcd's limit of 2^63.
 pub const FIRST_VERSION_MAX: Index = 1 << 62;
-/// The highest first version of [`RestoreStep::BeginHigh`]. A ring that was raised to [`FIRST_VERSION_MAX`] goes on to issue
-/// versions above that, so a restore of its backups needs a higher cap.
+/// The highest first version of [`RestoreStep::BeginHigh`]. A ring that was raised to [`FIRST_VERSION_MAX`]
+/// goes on to issue versions above that, so a restore of its backups needs a higher cap.
 pub const RESTORED_VERSION_MAX: Index = 3 << 61;
 /// A standby with a stage in every second stays below this for a century.
 const STAGE_MAX: u64 = 1 << 32;
@@ -65,7 +65,8 @@ impl RestoreState {
         matches!(self, RestoreState::Loading(_) | RestoreState::Standby(_))
     }
 
-    /// The last stage that has closed the partition, completed a point in it or opened it, or 0. It never falls.
+    /// The last stage that has closed the partition, completed a point in it or opened it, or 0. It never
+    /// falls.
     #[inline]
     pub fn stage(&self) -> u64 {
         match *self {
@@ -126,14 +127,16 @@ pub enum RestoreStep {
     Finish,
     /// Discards what was loaded, and opens the partition.
     Cancel,
-    /// Like `Begin`, but its first version is capped at [`RESTORED_VERSION_MAX`] instead of [`FIRST_VERSION_MAX`].
+    /// Like `Begin`, but its first version is capped at [`RESTORED_VERSION_MAX`] instead of
+    /// [`FIRST_VERSION_MAX`].
     BeginHigh {
         /// All later versions and revisions are at least this.
         first_version: Index,
     },
     /// A step of a standby, whose partitions refuse all other steps.
     Standby(StandbyStep),
-    /// Closes an open partition to clients, and keeps its data. Its id is a [`stage_id`]. Needs feature level 8.
+    /// Closes an open partition to clients, and keeps its data. Its id is a [`stage_id`]. Needs feature
+    /// level 8.
     Demote,
     /// Undoes `Demote`, which has the same id. Needs feature level 8.
     Reopen,
@@ -158,7 +161,8 @@ impl RestoreStep {
         matches!(self, RestoreStep::Load(_) | RestoreStep::Standby(StandbyStep::Stage(_)))
     }
 
-    /// Whether it may replace keys without reporting each of them to `Records::take_replaced`. Indexes must then be rebuilt.
+    /// Whether it may replace keys without reporting each of them to `Records::take_replaced`. Indexes must
+    /// then be rebuilt.
     pub fn discards_keys(&self) -> bool {
         let RestoreStep::Standby(step) = self else {
             return !matches!(self, RestoreStep::Demote | RestoreStep::Reopen);
@@ -171,9 +175,9 @@ impl RestoreStep {
 /// The part of a partition's state that restores change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Versioning {
-    /// What an entry's version adds to its log index, as a signed number in two's complement. It is negative only after a
-    /// forced recovery at feature level 7, which continues a partition without a quorum from one replica at a much higher log
-    /// index.
+    /// What an entry's version adds to its log index, as a signed number in two's complement. It is negative
+    /// only after a forced recovery at feature level 7, which continues a partition without a quorum from one
+    /// replica at a much higher log index.
     pub(crate) version_offset: Index,
     pub(crate) restore: RestoreState,
 }

@@ -33,12 +33,13 @@ use ring::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The memory for the cached results of one partition. The largest result of a transaction's range reads fits.
+/// The memory for the cached results of one partition. The largest result of a transaction's range reads
+/// fits.
 pub const RESULTS_BYTES_MAX: usize = 32 << 20;
 /// A result up to this size is always cached whole. It takes little more than the entry that caused it.
 pub const SMALL_RESULT_BYTES: usize = 512;
-/// A refused change returns the key's current value. Above this size, the value is not cached. Otherwise each refusal could
-/// keep another version of a large document alive.
+/// A refused change returns the key's current value. Above this size, the value is not cached. Otherwise each
+/// refusal could keep another version of a large document alive.
 const REFUSED_VALUE_BYTES_MAX: usize = 4 << 10;
 /// The memory of a cached result without keys and values.
 const SLOT_BYTES: usize = 64;
@@ -136,8 +137,8 @@ pub struct ClientSessions {
     open: BTreeMap<Index, ClientSession>,
     /// The memory of all their cached results (invariant 4).
     results_bytes: usize,
-    /// The names that must not be opened again. It is `None` until the first named session, so that a log from before named
-    /// sessions existed (feature level 5) still leads to the same state.
+    /// The names that must not be opened again. It is `None` until the first named session, so that a log
+    /// from before named sessions existed (feature level 5) still leads to the same state.
     pub(crate) spent_names: Option<Box<SpentNames>>,
 }
 
@@ -151,7 +152,8 @@ impl ClientSessions {
         index
     }
 
-    /// Opens a named session, or finds it open. The result is `Done` with the session's ID as its version, or `NameSpent`.
+    /// Opens a named session, or finds it open. The result is `Done` with the session's ID as its version, or
+    /// `NameSpent`.
     pub(crate) fn open_named(&mut self, gateway: NodeId, name: SessionName) -> CommandResult {
         let spent = self.spent_names.get_or_insert_default();
         // A late copy of the opening must not reopen a closed session (invariant 3).
@@ -198,8 +200,8 @@ impl ClientSessions {
         self.open.iter().map(|(id, session)| (*id, session))
     }
 
-    /// Restores the sessions from a snapshot, whose sender may not have bounded their results. Returns `None` if a
-    /// session has two results for one sequence number, or one that is acknowledged.
+    /// Restores the sessions from a snapshot, whose sender may not have bounded their results. Returns `None`
+    /// if a session has two results for one sequence number, or one that is acknowledged.
     pub(crate) fn from_snapshot(sessions: Vec<(Index, ClientSession)>) -> Option<ClientSessions> {
         let mut all = ClientSessions::default();
         for (index, mut session) in sessions {
@@ -236,7 +238,8 @@ impl ClientSessions {
         }
     }
 
-    /// Caches the result of an applied operation. Returns false if the session is closed or has a result for it.
+    /// Caches the result of an applied operation. Returns false if the session is closed or has a result for
+    /// it.
     #[must_use]
     pub(crate) fn record_result(&mut self, seq: &SessionSeq, answer: &CommandResult) -> bool {
         let Some(session) = self.open.get_mut(&seq.session) else { return false };

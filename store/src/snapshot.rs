@@ -51,8 +51,9 @@ use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A round can end the snapshot only if it fits an allowance. That starts at an eighth of the limit on metadata, and doubles in
-/// each of this many rounds up to the full limit, so that a snapshot ends although the metadata keeps changing.
+/// A round can end the snapshot only if it fits an allowance. That starts at an eighth of the limit on
+/// metadata, and doubles in each of this many rounds up to the full limit, so that a snapshot ends although
+/// the metadata keeps changing.
 const ROUNDS_TO_LIMIT: u32 = 3;
 /// The most bytes that a record encodes to, without its key and value.
 const RECORD_FIELDS_BYTES: usize = 24;
@@ -142,7 +143,8 @@ impl Records {
 
     /// Builds the next chunk, of about `bytes_max`. The last one completes the snapshot at the current state.
     ///
-    /// Returns `None` if the snapshot has ended, as it does when a large collection that it has begun to send is replaced.
+    /// Returns `None` if the snapshot has ended, as it does when a large collection that it has begun to send
+    /// is replaced.
     pub fn next_chunk(&mut self, id: u64, bytes_max: usize) -> Option<SnapshotChunk> {
         let position = self.outgoing.iter().position(|out| out.id == id)?;
         let mut out = self.outgoing.swap_remove(position);
@@ -153,8 +155,8 @@ impl Records {
         let has_all_keys = self.add_changed(&mut out, &mut chunk, &mut budget)
             && self.add_keys(&mut out, &mut chunk, &mut budget)
             && self.add_collections(&mut out, &mut chunk, &mut budget);
-        // A large deletion takes effect at once, but stores its tombstones over time. A snapshot carries only stored versions,
-        // so it cannot end before that is done.
+        // A large deletion takes effect at once, but stores its tombstones over time. A snapshot carries only
+        // stored versions, so it cannot end before that is done.
         let awaits_tombstones = has_all_keys && self.collections.is_deleting();
         let metadata = if has_all_keys && !awaits_tombstones {
             Some(self.next_leases_and_metadata(&mut out, &mut budget))
@@ -167,7 +169,8 @@ impl Records {
             self.outgoing.push(out);
         }
         if awaits_tombstones {
-            // Store some more of the tombstones now. That marks their keys as changed, so the next chunk has them.
+            // Store some more of the tombstones now. That marks their keys as changed, so the next chunk has
+            // them.
             let mut steps = IMMEDIATE_KEYS_MAX;
             self.for_each_unsettled(|collection, observer| {
                 collection.continue_deletions(&mut steps, observer)
@@ -176,13 +179,15 @@ impl Records {
         Some(chunk)
     }
 
-    /// The size of the events that were recorded since the last call, and which this snapshot therefore has to send too.
+    /// The size of the events that were recorded since the last call, and which this snapshot therefore has
+    /// to send too.
     pub fn take_new_event_bytes(&mut self, id: u64) -> usize {
         let Some(out) = self.outgoing.iter_mut().find(|out| out.id == id) else { return 0 };
         out.events.take_new_bytes(&self.history)
     }
 
-    /// The size of the keys and values that an outgoing snapshot has yet to send. `None` if there are more than `keys_max`.
+    /// The size of the keys and values that an outgoing snapshot has yet to send. `None` if there are more
+    /// than `keys_max`.
     pub fn snapshot_remainder_bytes(&self, id: u64, keys_max: usize) -> Option<usize> {
         let Some(out) = self.outgoing.iter().find(|out| out.id == id) else { return Some(0) };
         let changed = out.changed.iter().map(|(cursor, since)| match cursor {
@@ -191,7 +196,8 @@ impl Records {
                 self.collections.get(name).history_wire_bytes(key, *since)
             }
         });
-        // `plain_from` is `None` once all plain keys are sent. `resume_at` is the last collection and key that were sent.
+        // `plain_from` is `None` once all plain keys are sent. `resume_at` is the last collection and key
+        // that were sent.
         let (plain_from, resume_at) = match &out.sent_up_to {
             None => (Some(Bound::Unbounded), None),
             Some(SnapshotCursor::Key(last)) => (Some(Bound::Excluded(last)), None),
@@ -214,8 +220,9 @@ impl Records {
         if has_more_keys { None } else { Some(bytes) }
     }
 
-    /// A part with the revision and the compaction revision of the large collection whose keys this chunk ends in. The receiver
-    /// needs them ahead of the metadata, to know which of the versions that follow have events for watchers.
+    /// A part with the revision and the compaction revision of the large collection whose keys this chunk
+    /// ends in. The receiver needs them ahead of the metadata, to know which of the versions that follow have
+    /// events for watchers.
     fn announcement(&self, out: &mut OutgoingSnapshot, chunk: &SnapshotChunk) -> Option<Part> {
         let name = &chunk.histories.last()?.collection;
         let collection = self.collections.all.get(name)?;
@@ -292,14 +299,15 @@ impl Records {
         let lists_leases = out.leases.is_none();
         let mut whole = self.whole_metadata(lists_leases);
         whole.truncate_results(out.metadata_bytes_max);
-        // `Form::Whole` is possible only before the first round. It must include the leases, and it cannot encode the state that
-        // later releases have added (`needs_parts`).
+        // `Form::Whole` is possible only before the first round. It must include the leases, and it cannot
+        // encode the state that later releases have added (`needs_parts`).
         if rounds == 0 && whole.size_bytes() <= last_bytes_max && lists_leases && !whole.needs_parts() {
             return Form::Whole(Box::new(whole));
         }
         if rounds > ROUNDS_TO_LIMIT {
-            // The rounds have not converged even at the full limit. The results that sessions cache for retries may change faster
-            // than they can be sent, so they are truncated, which makes the next difference small.
+            // The rounds have not converged even at the full limit. The results that sessions cache for
+            // retries may change faster than they can be sent, so they are truncated, which makes the next
+            // difference small.
             whole.truncate_results(SMALL_RESULT_BYTES);
         }
         match out.parts.begin_round(whole, last_bytes_max) {

@@ -69,9 +69,9 @@ impl SnapshotMetadata {
     }
 }
 
-/// All metadata of a partition. Older releases read its encoding, which therefore cannot change. The fields with `serde(skip)`
-/// were added later, and travel in other ways: `versioning` and `placement_override` in the variants of the module `encoding`
-/// below, and the others only in parts.
+/// All metadata of a partition. Older releases read its encoding, which therefore cannot change. The fields
+/// with `serde(skip)` were added later, and travel in other ways: `versioning` and `placement_override` in
+/// the variants of the module `encoding` below, and the others only in parts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Whole {
     /// The open client sessions, by ID.
@@ -86,7 +86,8 @@ pub(crate) struct Whole {
     /// Each key with a TTL, with the version that started the TTL and the TTL in milliseconds.
     pub(crate) expiring: Vec<(Key, (Index, u64))>,
     pub(crate) collections: Vec<CollectionMetadata>,
-    /// The revision at which new collections start, from `Collections::encoded_start`. It rises when a collection is dropped.
+    /// The revision at which new collections start, from `Collections::encoded_start`. It rises when a
+    /// collection is dropped.
     pub(crate) collections_dropped: Index,
     /// What restores have changed, such as the offset between log indexes and versions.
     #[serde(skip)]
@@ -146,15 +147,18 @@ pub(crate) enum ItemName {
     ExpiredKey(Key),
     /// The names of client sessions that must not be opened again (`sessions::named`).
     SpentNames,
-    /// The ID of a commit that `records::once` applies at most once. It belongs to `TxState`, and has an `Item::Commit`.
+    /// The ID of a commit that `records::once` applies at most once. It belongs to `TxState`, and has an
+    /// `Item::Commit`.
     OnceCommit(CommitId),
     History,
-    /// Events of the history's queue with this ID. They travel in parts like items, but neither side keeps them in its table.
+    /// Events of the history's queue with this ID. They travel in parts like items, but neither side keeps
+    /// them in its table.
     Events(u64),
 }
 
-/// The content of an item. Older releases read this encoding, so a variant can gain no field, and new variants go last. That is
-/// why `LeaseForKeys` (a lease that ends with its last key) and `KeyQuota` (a quota that limits the number of keys) are separate.
+/// The content of an item. Older releases read this encoding, so a variant can gain no field, and new
+/// variants go last. That is why `LeaseForKeys` (a lease that ends with its last key) and `KeyQuota` (a quota
+/// that limits the number of keys) are separate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Partition { removed: Index, dropped: Index, versioning: Versioning, placement_override: Vec<NodeId> },
@@ -320,7 +324,8 @@ impl Whole {
         }
     }
 
-    /// The sender's table. It has the leases that `self` lists, which are none if the snapshot streams them separately.
+    /// The sender's table. It has the leases that `self` lists, which are none if the snapshot streams them
+    /// separately.
     fn into_table(self) -> Table {
         let Whole { removed, collections_dropped: dropped, versioning, placement_override, .. } = self;
         let mut all =
@@ -352,8 +357,9 @@ impl Whole {
         all.into_iter().collect()
     }
 
-    /// Rebuilds the metadata from the receiver's table, or returns `None` if its items do not fit together. The collections in
-    /// the result list no leases, because `IncomingSnapshot` has installed those already and has kept them out of the table.
+    /// Rebuilds the metadata from the receiver's table, or returns `None` if its items do not fit together.
+    /// The collections in the result list no leases, because `IncomingSnapshot` has installed those already
+    /// and has kept them out of the table.
     pub(crate) fn from_table(table: Table) -> Option<Whole> {
         if !table.contains_key(&ItemName::Partition) {
             return None;
@@ -375,8 +381,8 @@ impl Whole {
         Some(whole)
     }
 
-    /// Adds an item of the receiver's table, or returns `None` if it does not fit. Items must come in the order of their names,
-    /// so that a session or a collection is rebuilt before the items that belong to it.
+    /// Adds an item of the receiver's table, or returns `None` if it does not fit. Items must come in the
+    /// order of their names, so that a session or a collection is rebuilt before the items that belong to it.
     fn add_item(&mut self, named: (ItemName, Item)) -> Option<()> {
         match named {
             (ItemName::Partition, Item::Partition { removed, dropped, versioning, placement_override }) => {
@@ -417,7 +423,8 @@ impl Whole {
         Some(())
     }
 
-    /// Adds an item of `TxState`. Returns `None` for any other item, or if the name and the content are of different kinds.
+    /// Adds an item of `TxState`. Returns `None` for any other item, or if the name and the content are of
+    /// different kinds.
     fn add_tx_item(&mut self, named: (ItemName, Item)) -> Option<()> {
         let tx_state = self.tx_state.get_or_insert_default();
         match named {
@@ -491,7 +498,8 @@ fn push_tx_items(items: &mut Vec<(ItemName, Item)>, tx_state: TxState) {
     }
 }
 
-/// The changes that turn the table `sent` into `current`: first the removals, then the new and the changed items.
+/// The changes that turn the table `sent` into `current`: first the removals, then the new and the changed
+/// items.
 fn difference(sent: &Table, current: &Table) -> Vec<ItemChange> {
     let removed = sent.keys().filter(|name| !current.contains_key(name)).map(|name| (name.clone(), None));
     let changed = current.iter().filter(|(name, item)| sent.get(name) != Some(item));
@@ -517,13 +525,14 @@ impl PartSender {
 
     /// A part with only a collection's revision and compaction revision, or `None` if none is to be sent now.
     ///
-    /// Metadata normally follows all keys. But the receiver rebuilds the events for watchers from the versions of a collection's
-    /// keys, and needs the compaction revision to know which versions have events. So for a large collection, this part is sent
-    /// early, among its keys.
+    /// Metadata normally follows all keys. But the receiver rebuilds the events for watchers from the
+    /// versions of a collection's keys, and needs the compaction revision to know which versions have events.
+    /// So for a large collection, this part is sent early, among its keys.
     pub(crate) fn announce(&mut self, metadata: CollectionMetadata) -> Option<Part> {
         let name = ItemName::Collection(metadata.name);
-        // During a round, `table` is ahead of the receiver, and the round's parts must arrive first. A collection that is in
-        // the table needs no announcement, because it was announced or was part of a round.
+        // During a round, `table` is ahead of the receiver, and the round's parts must arrive first. A
+        // collection that is in the table needs no announcement, because it was announced or was part of a
+        // round.
         if self.has_unsent() || self.table.contains_key(&name) {
             return None;
         }
@@ -532,12 +541,13 @@ impl PartSender {
         Some(Part { changes: vec![(name, Some(item))], is_last: false })
     }
 
-    /// Compares `current` with what was sent. Returns the difference as the last part if it is no larger than `last_bytes_max`.
-    /// Otherwise it returns `None` and starts a round, whose parts come from `next_part`.
+    /// Compares `current` with what was sent. Returns the difference as the last part if it is no larger than
+    /// `last_bytes_max`. Otherwise it returns `None` and starts a round, whose parts come from `next_part`.
     pub(crate) fn begin_round(&mut self, current: Whole, last_bytes_max: usize) -> Option<Part> {
         let sent = core::mem::replace(&mut self.table, current.into_table());
         let changes = difference(&sent, &self.table);
-        // The state can change between two chunks. So invariant 1 holds only if the whole difference goes into this one.
+        // The state can change between two chunks. So invariant 1 holds only if the whole difference goes
+        // into this one.
         if changes.iter().map(change_bytes).sum::<usize>() <= last_bytes_max {
             return Some(Part { changes, is_last: true });
         }
@@ -560,8 +570,9 @@ impl PartSender {
     }
 }
 
-/// The encoding of a chunk's metadata, for `serde(with)`. It was once an `Option<Whole>`, which older releases still expect. So
-/// the first two variants of `Encoded` encode like that `Option`, and the others are used only where those cannot hold the state.
+/// The encoding of a chunk's metadata, for `serde(with)`. It was once an `Option<Whole>`, which older
+/// releases still expect. So the first two variants of `Encoded` encode like that `Option`, and the others
+/// are used only where those cannot hold the state.
 pub(crate) mod encoding {
     use super::{Form, NodeId, Part, SnapshotMetadata, Versioning, Whole};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -14,7 +14,8 @@ use crate::record::Index;
 use crate::snapshot_metadata::PartSender;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most keys and leases that `mark_collection` marks. It does so while one log entry is applied, which must not take long.
+/// The most keys and leases that `mark_collection` marks. It does so while one log entry is applied, which
+/// must not take long.
 const MARKED_ITEMS_MAX: usize = 16 * IMMEDIATE_KEYS_MAX;
 
 /// A snapshot that this replica is sending.
@@ -23,14 +24,15 @@ pub(crate) struct OutgoingSnapshot {
     pub(crate) id: u64,
     /// Everything up to this position has been sent.
     pub(crate) sent_up_to: Option<SnapshotCursor>,
-    /// The marked keys, and those that were sent only in part. A collection's key has a list of revisions, so each key comes with
-    /// the first revision that has yet to be sent.
+    /// The marked keys, and those that were sent only in part. A collection's key has a list of revisions, so
+    /// each key comes with the first revision that has yet to be sent.
     pub(crate) changed: BTreeMap<SnapshotCursor, Index>,
     /// The number of the next chunk.
     pub(crate) next: u32,
     /// The size limit of the metadata in one chunk.
     pub(crate) metadata_bytes_max: usize,
-    /// Sends metadata that is too large for one chunk. It works in *rounds*, each with what has changed since the round before.
+    /// Sends metadata that is too large for one chunk. It works in *rounds*, each with what has changed since
+    /// the round before.
     pub(crate) parts: PartSender,
     /// Set if there are so many leases that they are sent like keys, instead of with the other metadata.
     pub(crate) leases: Option<LeaseProgress>,
@@ -65,7 +67,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Records that a lease has changed. That matters only if leases are sent like keys, and this one was sent already.
+    /// Records that a lease has changed. That matters only if leases are sent like keys, and this one was
+    /// sent already.
     pub(crate) fn mark_lease(&mut self, name: &Key, id: LeaseId) {
         if let Some(leases) = &mut self.leases
             && leases
@@ -77,8 +80,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Marks all keys and leases of a collection that is added or removed as a whole. Returns whether the snapshot can continue.
-    /// It cannot if they are too many to mark, and it has already passed some of them.
+    /// Marks all keys and leases of a collection that is added or removed as a whole. Returns whether the
+    /// snapshot can continue. It cannot if they are too many to mark, and it has already passed some of them.
     pub(crate) fn mark_collection(&mut self, name: &Key, collection: &Collection) -> bool {
         let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
         if collection.item_count() > MARKED_ITEMS_MAX {

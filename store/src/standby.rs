@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 /// The most bytes that a deletion encodes to, without its names.
 const DELETE_FIELDS_BYTES: usize = 24;
 
-/// A standby's lease whose `ttl_s` has this bit has a Unix time of expiry in milliseconds in the other bits. No TTL is that
-/// long. Needs feature level 8.
+/// A standby's lease whose `ttl_s` has this bit has a Unix time of expiry in milliseconds in the other bits.
+/// No TTL is that long. Needs feature level 8.
 pub const EXPIRY_MARK: u64 = 1 << 62;
 
 /// What a partition of a standby holds.
@@ -29,8 +29,9 @@ pub struct StandbyState {
     pub stage: u64,
     /// How far that stage has come.
     pub phase: StagePhase,
-    /// The log's recovery ID when the stage began. A forced recovery after the loss of a quorum changes that ID, and may lose
-    /// some of the stage's changes, so a stage that is not committed cannot continue after one.
+    /// The log's recovery ID when the stage began. A forced recovery after the loss of a quorum changes that
+    /// ID, and may lose some of the stage's changes, so a stage that is not committed cannot continue after
+    /// one.
     pub recovery_id: u64,
 }
 
@@ -41,15 +42,16 @@ pub enum StagePhase {
     Loading,
     /// Changes are kept apart from the data.
     Staging,
-    /// The first `Apply` has run, so the stage takes no further changes. It is applied completely once `point` equals `stage`.
+    /// The first `Apply` has run, so the stage takes no further changes. It is applied completely once
+    /// `point` equals `stage`.
     Committed,
 }
 
 /// A change from one point to the next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StagedChange {
-    /// This entry exists. In place of its TTL, a plain key has the Unix time in milliseconds at which it expires. So may a
-    /// TTL lease, with [`EXPIRY_MARK`].
+    /// This entry exists. In place of its TTL, a plain key has the Unix time in milliseconds at which it
+    /// expires. So may a TTL lease, with [`EXPIRY_MARK`].
     Put(BackupEntry),
     /// This entry does not exist.
     Delete(BackupPosition),
@@ -76,13 +78,14 @@ impl StagedChange {
     }
 }
 
-/// A step of a standby. Its `CommandResult` is `Done`, or `Aborted` if the partition's state does not allow it. Any step may be
-/// repeated.
+/// A step of a standby. Its `CommandResult` is `Done`, or `Aborted` if the partition's state does not allow
+/// it. Any step may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyStep {
     /// Begins a stage from nothing, in a standby's partition or in one that was never used.
     Reset {
-        /// The partition raises its counter of versions to this, which is above every version and revision in the stage's changes.
+        /// The partition raises its counter of versions to this, which is above every version and revision in
+        /// the stage's changes.
         first_version: Index,
     },
     /// Begins a stage, and discards the changes of an earlier one.
@@ -94,11 +97,11 @@ pub enum StandbyStep {
     },
     /// Adds changes. Of those that concern the same entry, the first counts.
     Stage(Vec<StagedChange>),
-    /// Installs a bounded number of the stage's changes. The caller repeats it while the result is `CommandResult::Committed`,
-    /// which here means that more are left.
+    /// Installs a bounded number of the stage's changes. The caller repeats it while the result is
+    /// `CommandResult::Committed`, which here means that more are left.
     Apply,
-    /// Opens the partition to clients, if it holds the point with this step's stage number. Changes that a later stage has
-    /// collected, but not begun to apply, are discarded. It is repeated like `Apply`.
+    /// Opens the partition to clients, if it holds the point with this step's stage number. Changes that a
+    /// later stage has collected, but not begun to apply, are discarded. It is repeated like `Apply`.
     Promote {
         /// All later versions and revisions are at least this.
         first_version: Index,

@@ -37,8 +37,9 @@ use places::Participants;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-/// A transaction's ID, which also locates its decision. A *session* is a node's numbered sequence of writes to one partition,
-/// by which that partition recognises retries. The ID is the number of the write that will carry the decision.
+/// A transaction's ID, which also locates its decision. A *session* is a node's numbered sequence of writes
+/// to one partition, by which that partition recognises retries. The ID is the number of the write that will
+/// carry the decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TxId {
     /// The partition that records the decision.
@@ -59,8 +60,8 @@ impl fmt::Display for TxId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommitSessionId(pub u64);
 
-/// The ID that a client gives its commit, so that it can retry it at any node. A [`TxId`], in contrast, belongs to one
-/// coordinator's attempt.
+/// The ID that a client gives its commit, so that it can retry it at any node. A [`TxId`], in contrast,
+/// belongs to one coordinator's attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommitId {
     /// The session that the commit belongs to.
@@ -72,8 +73,8 @@ pub struct CommitId {
 /// The state in which a transaction has read a key. Its commit checks that the key is still in that state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObservedState {
-    /// The key did not exist. A deleted key leaves no version behind, so this holds the index of the last deletion of any key
-    /// in its partition.
+    /// The key did not exist. A deleted key leaves no version behind, so this holds the index of the last
+    /// deletion of any key in its partition.
     Absent(u64),
     /// The key existed with this version.
     Version(u64),
@@ -97,8 +98,9 @@ impl ObservedState {
 
     /// Whether a later read that returns `now` proves that the key did not change in between.
     ///
-    /// A key that is absent in both reads may have been created and deleted in between. That raises the partition's deletion
-    /// index, so `Absent(5)` then `Absent(9)` proves nothing, while `Absent(5)` twice does.
+    /// A key that is absent in both reads may have been created and deleted in between. That raises the
+    /// partition's deletion index, so `Absent(5)` then `Absent(9)` proves nothing, while `Absent(5)` twice
+    /// does.
     pub fn still_holds(self, now: ObservedState) -> bool {
         match (self, now) {
             (ObservedState::Version(earlier), ObservedState::Version(later)) => earlier == later,
@@ -107,8 +109,9 @@ impl ObservedState {
         }
     }
 
-    /// Whether the key's `record` is in this state now. Unlike [`ObservedState::still_holds`], this ignores whether an absent
-    /// key has existed in between, which does not matter to a transaction that locks the key from now on.
+    /// Whether the key's `record` is in this state now. Unlike [`ObservedState::still_holds`], this ignores
+    /// whether an absent key has existed in between, which does not matter to a transaction that locks the
+    /// key from now on.
     pub fn matches(self, record: Option<RecordRef<'_>>) -> bool {
         match (self, record) {
             (ObservedState::Version(seen), Some(record)) => seen == record.version,

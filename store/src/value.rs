@@ -107,7 +107,8 @@ impl Value {
         Value::tagged(BYTES, bytes)
     }
 
-    /// A value of a type tag and its content. It allocates once: going through a `Vec` would hold a second copy of a large value.
+    /// A value of a type tag and its content. It allocates once: going through a `Vec` would hold a second
+    /// copy of a large value.
     fn tagged(kind: u8, content: &[u8]) -> Value {
         let mut encoding: Arc<[u8]> = core::iter::repeat_n(kind, 1 + content.len()).collect();
         Arc::make_mut(&mut encoding)[1..].copy_from_slice(content);
@@ -116,7 +117,8 @@ impl Value {
 
     /// An integer value.
     pub fn int(i: i64) -> Value {
-        // The canonical encoding leaves out the leading bytes that only repeat the sign. One sign bit must stay.
+        // The canonical encoding leaves out the leading bytes that only repeat the sign. One sign bit must
+        // stay.
         let sign_bits = if i < 0 { i.leading_ones() } else { i.leading_zeros() };
         let redundant_bytes = usize::try_from((sign_bits - 1) / 8).unwrap_or(0);
         Value::tagged(INT, &i.to_be_bytes()[redundant_bytes..])
@@ -170,7 +172,8 @@ impl Value {
         }
     }
 
-    /// Builds a list from encoded items as [`Value::items`] returns them. `size_hint` is their expected size in bytes.
+    /// Builds a list from encoded items as [`Value::items`] returns them. `size_hint` is their expected size
+    /// in bytes.
     pub(crate) fn list<'a>(items: impl Iterator<Item = &'a [u8]>, size_hint: usize) -> Value {
         let mut out = Vec::with_capacity(size_hint + 1);
         out.push(LIST);
@@ -341,8 +344,8 @@ pub(crate) fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError
     Ok(head)
 }
 
-/// Validates as decoding does, but without allocating, because every replica checks every value it receives. `depth` is the
-/// number of lists and objects around the value.
+/// Validates as decoding does, but without allocating, because every replica checks every value it receives.
+/// `depth` is the number of lists and objects around the value.
 fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     if depth > DEPTH_MAX {
         return Err(ValueError::TooDeep);
@@ -385,8 +388,9 @@ fn check_members(mut rest: &[u8], depth: usize) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// Whether bytes are the shortest form of an integer in big-endian two's complement: a leading 0 or 0xff must be needed for the
-/// sign. For example, 128 is `00 80`, because `80` alone is -128. But 127 is `7f`, and not `00 7f`.
+/// Whether bytes are the shortest form of an integer in big-endian two's complement: a leading 0 or 0xff must
+/// be needed for the sign. For example, 128 is `00 80`, because `80` alone is -128. But 127 is `7f`, and not
+/// `00 7f`.
 #[inline]
 fn is_shortest_int(bytes: &[u8]) -> bool {
     match *bytes {
@@ -403,7 +407,8 @@ fn is_text(bytes: &[u8]) -> bool {
     bytes.is_ascii() || core::str::from_utf8(bytes).is_ok()
 }
 
-/// Decodes a value that is nested in `depth` lists and objects. Any encoding but the canonical one is an error.
+/// Decodes a value that is nested in `depth` lists and objects. Any encoding but the canonical one is an
+/// error.
 fn decode_at_depth(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
     if depth > DEPTH_MAX {
         return Err(ValueError::TooDeep);

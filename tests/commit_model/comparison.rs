@@ -1,7 +1,8 @@
 //! Compares the model's partition with the real store, in every step that the checker takes.
 //!
-//! `Records` cannot be copied. So each state of the model's partition remembers the first step that has led to it, and a
-//! comparison replays those steps from an empty store. A step from a given state is compared only once.
+//! `Records` cannot be copied. So each state of the model's partition remembers the first step that has led
+//! to it, and a comparison replays those steps from an empty store. A step from a given state is compared
+//! only once.
 
 use crate::partition::{Answer, COORDINATORS, Call, Entry, IDS, Id, Need, Partition, Position, Ticket};
 use crate::real::{LEASE, RealPartition, answer, collection, commit_id, counter, key, once_ticket};

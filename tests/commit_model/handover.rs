@@ -1,7 +1,7 @@
 //! Every way in which two partitions of three members pass between their own logs and a shared log.
 //!
-//! The model assumes that Paxos is correct, and uses the real `SharedTable`. `member` is the state of one node, `world` has
-//! the steps and the faults, and `verdict` states the properties.
+//! The model assumes that Paxos is correct, and uses the real `SharedTable`. `member` is the state of one
+//! node, `world` has the steps and the faults, and `verdict` states the properties.
 //!
 //! Source: `docs/design/shared-logs.md`.
 

@@ -1,7 +1,9 @@
-//! Every schedule of two coordinators on two partitions of a shared log, with the store's own planning and state machine.
+//! Every schedule of two coordinators on two partitions of a shared log, with the store's own planning and
+//! state machine.
 //!
-//! The other model has no undecided entries. A joint entry acts there like both phases without a step in between, which is one
-//! of its schedules. This one shows that the real entry acts so while the log before it is undecided.
+//! The other model has no undecided entries. A joint entry acts there like both phases without a step in
+//! between, which is one of its schedules. This one shows that the real entry acts so while the log before it
+//! is undecided.
 //!
 //! Each transfer moves its amount from the key in partition 0, which decides, to that in partition 1.
 
@@ -55,7 +57,8 @@ enum Fault {
 
 #[derive(Clone, Copy, Debug)]
 struct Scenario {
-    /// The second coordinator's amount and first stage. The first one sends the first transfer for a joint entry.
+    /// The second coordinator's amount and first stage. The first one sends the first transfer for a joint
+    /// entry.
     other: (i64, Stage),
     /// Whether the transfers have read their keys.
     has_read: bool,
@@ -127,7 +130,8 @@ fn key() -> Key {
     Key::new(b"key")
 }
 
-/// The operation of a coordinator in a stage. Its sessions were opened by the first two entries of each partition.
+/// The operation of a coordinator in a stage. Its sessions were opened by the first two entries of each
+/// partition.
 fn seq(coordinator: usize, stage: Stage) -> SessionSeq {
     SessionSeq {
         session: ring::to_u64(coordinator) + 1,
@@ -226,7 +230,8 @@ impl World {
         let (amount, seq) = (self.coordinators[c].amount, seq(c, Stage::Joint));
         let participants =
             vec![(PartitionId(0), self.accesses(-amount)), (PartitionId(1), self.accesses(amount))];
-        // A transfer that has only one coordinator needs no id, and then only its session keeps it from being applied twice.
+        // A transfer that has only one coordinator needs no id, and then only its session keeps it from being
+        // applied twice.
         let has_id = c == 1 || self.scenario.other.0 == amount;
         let commit =
             JointCommit { ticket: has_id.then(|| JointTicket::WithPoint(self.ticket(amount))), participants };
@@ -350,7 +355,8 @@ impl World {
     }
 }
 
-/// Returns the number of states, or a violated property with its schedule. `Records` cannot be copied, so each step is replayed.
+/// Returns the number of states, or a violated property with its schedule. `Records` cannot be copied, so
+/// each step is replayed.
 fn search(scenario: Scenario, broken: Option<Rule>) -> Result<usize, String> {
     let (mut seen, mut open) = (FxHashSet::default(), vec![Vec::new()]);
     while let Some(schedule) = open.pop() {

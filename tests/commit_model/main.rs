@@ -1,9 +1,9 @@
 //! An exhaustive model of the life of a commit id.
 //!
-//! `partition` is a small state machine with the store's rules, and `comparison` checks each of its steps against the real
-//! store. `world` adds a client, coordinators and faults, which are written after the real ones but not compared with them.
-//! `search` visits every state within the bounds of a `scenario`. `joint` is a second model, of joint entries, and
-//! `handover` a third, of partitions that join and leave a shared log.
+//! `partition` is a small state machine with the store's rules, and `comparison` checks each of its steps
+//! against the real store. `world` adds a client, coordinators and faults, which are written after the real
+//! ones but not compared with them. `search` visits every state within the bounds of a `scenario`. `joint` is
+//! a second model, of joint entries, and `handover` a third, of partitions that join and leave a shared log.
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,7 +1,7 @@
 //! A partition, reduced to what decides a commit. `comparison` checks its steps against `store::Records`.
 //!
-//! A position counts only the entries that write data or record an id, so that repetitions lead to no new states. Like a
-//! real log index, it has the recovery id in its upper bits.
+//! A position counts only the entries that write data or record an id, so that repetitions lead to no new
+//! states. Like a real log index, it has the recovery id in its upper bits.
 
 use crate::rules::{Rule, Rules};
 
@@ -200,7 +200,8 @@ impl Partition {
             && (self.has_recovery_id_of(point) || !rules.has(Rule::RecoveryIdIsChecked))
     }
 
-    /// Whether a leader with this state reports a conflict without a log entry, as `Records::overwritten_keys` decides.
+    /// Whether a leader with this state reports a conflict without a log entry, as
+    /// `Records::overwritten_keys` decides.
     pub(crate) fn denies_without_entry(&self, rules: Rules, ticket: Ticket, need: Need) -> bool {
         let (Need::Unchanged(seen), Some(version)) = (need, self.data.key) else { return false };
         let checks = [

@@ -12,7 +12,8 @@ const DENIAL_HOLDS: &str = "a denied id is never applied, before or after its de
 const SUCCESS_HOLDS: &str = "a reported success was applied";
 const IS_EXHAUSTIVE: &str = "no log outgrows the model";
 
-/// With all rules, every step of a partition is also compared with the real store. Returns the number of comparisons too.
+/// With all rules, every step of a partition is also compared with the real store. Returns the number of
+/// comparisons too.
 pub(crate) fn search(scenario: Scenario, rules: Rules) -> (Findings<Step, Case>, usize) {
     let comparison = Arc::<Mutex<Comparison>>::default();
     let found = explore(Commits { scenario, rules, wanted: None, comparison: Arc::clone(&comparison) });

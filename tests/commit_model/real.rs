@@ -1,6 +1,7 @@
 //! Runs the model's entries on a real `store::Records`.
 //!
-//! Each position of the model has a fixed version. The real entries that the model does not count lie between those.
+//! Each position of the model has a fixed version. The real entries that the model does not count lie between
+//! those.
 
 use crate::partition::{
     Answer, COORDINATORS, Call, Coordinator, Data, Entry, Id, Need, Partition, Position, RECOVERY_STEP,
@@ -97,7 +98,8 @@ pub(crate) struct RealPartition {
     coordinators: [SessionSeq; COORDINATORS],
     /// The last operation of everyone else.
     others: SessionSeq,
-    /// The keys that were written under a lock. They have the version of their `Prepare`, which the model does not count.
+    /// The keys that were written under a lock. They have the version of their `Prepare`, which the model
+    /// does not count.
     locked_versions: Vec<(Position, Index)>,
 }
 

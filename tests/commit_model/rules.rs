@@ -29,7 +29,8 @@ rules! {
     CoordinatorFencesDenials,
     /// A fence that has met a closed session proves nothing.
     ClosedSessionIsNoDenial,
-    /// A coordinator that does not know the result of its conclusion keeps its locks until an abort has told it.
+    /// A coordinator that does not know the result of its conclusion keeps its locks until an abort has told
+    /// it.
     UnknownResultKeepsLocks,
     /// A coordinator drops its write intents if another sending has committed.
     LaterSendingDropsIntents,
@@ -61,7 +62,8 @@ rules! {
     /// A restore raises the horizon.
     RestoreLeavesHorizon,
 
-    /// A denial without a log entry needs an overwritten version. A key that was read as absent can be deleted again.
+    /// A denial without a log entry needs an overwritten version. A key that was read as absent can be
+    /// deleted again.
     UnloggedDenialNeedsVersion,
     /// Such a denial is given only if the id is unknown.
     UnloggedDenialChecksId,

@@ -36,7 +36,8 @@ impl Shape {
 pub(crate) enum Fault {
     /// A backup is taken. Without this, a restore loads the initial data.
     Backup,
-    /// A replica of the decision partition stops following the log. It may go on answering as a deposed leader.
+    /// A replica of the decision partition stops following the log. It may go on answering as a deposed
+    /// leader.
     Lag,
     /// The ring is emptied and restored.
     Restore,

@@ -1,8 +1,9 @@
-//! The state of the whole model, and its steps: one call of an application, the coordinators, two partitions and faults.
+//! The state of the whole model, and its steps: one call of an application, the coordinators, two partitions
+//! and faults.
 //!
-//! Time is absent. Any enabled step may come next, so every actor may pause between any two steps for as long as it likes.
-//! A request that was sent stays in the network, and may reach a coordinator any number of times. That stands for the
-//! first sending, for the client's repetitions and for the copies of a proxy.
+//! Time is absent. Any enabled step may come next, so every actor may pause between any two steps for as long
+//! as it likes. A request that was sent stays in the network, and may reach a coordinator any number of
+//! times. That stands for the first sending, for the client's repetitions and for the copies of a proxy.
 
 mod client;
 mod coordinator;
@@ -136,7 +137,8 @@ impl World {
         self.fates.iter().all(|fate| !(fate.is_reported_denied && fate.is_applied))
     }
 
-    /// Unless data was lost since, a reported commit is also in both partitions, or waits under its lock in the second.
+    /// Unless data was lost since, a reported commit is also in both partitions, or waits under its lock in
+    /// the second.
     pub(crate) fn has_applied_each_success(&self, shape: Shape) -> bool {
         let committed_lock =
             self.participant.lock.filter(|lock| self.decider.session(lock.holder).status() == Some(true));
@@ -173,7 +175,8 @@ impl<'a> Stepper<'a> {
         Stepper { scenario, rules, comparison, world: World::default(), cases: Vec::new() }
     }
 
-    /// Keys are present or absent at first. Where a restore may come, the decision partition may never have had a transaction.
+    /// Keys are present or absent at first. Where a restore may come, the decision partition may never have
+    /// had a transaction.
     pub(crate) fn initial_worlds(&mut self) -> Vec<World> {
         let (shape, faults) = (self.scenario.shape, self.scenario.faults);
         let mut worlds = Vec::new();

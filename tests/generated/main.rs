@@ -1,4 +1,5 @@
-//! The code of the `.proto` files is checked in, so that a build needs no generator. After changing them, regenerate it:
+//! The code of the `.proto` files is checked in, so that a build needs no generator. After changing them,
+//! regenerate it:
 //!
 //!     UPDATE_EXPECT=1 cargo test -p kvnode-generated --features generators
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -70,7 +71,8 @@ fn generate_echo(root: &Path, out: &Path) {
     builder.emit_rerun_if_changed(false).out_dir(out).compile_fds(files).unwrap();
 }
 
-/// Rewrites the generated unary calls to use the type-erased ones in `proto::unary`, which also checks the request of a stream.
+/// Rewrites the generated unary calls to use the type-erased ones in `proto::unary`, which also checks the
+/// request of a stream.
 fn share_calls(out: &Path) {
     for (path, code) in contents(out) {
         let Ok(code) = String::from_utf8(code) else { continue };

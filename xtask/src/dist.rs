@@ -1,9 +1,11 @@
 //! Builds the binary that is shipped, with link-time and profile-guided optimisation (PGO).
 //!
 //! Invariants:
-//! 1. The instrumented build and the final one use the same cargo profile, and differ only in `RUSTFLAGS`. Cargo hashes a
-//!    profile's settings into every symbol, and LLVM finds a function's counters by its symbol.
-//! 2. Training is repeated only when the instrumented binary has changed, so `packages` and `image` ship the same binary.
+//! 1. The instrumented build and the final one use the same cargo profile, and differ only in `RUSTFLAGS`.
+//!    Cargo hashes a profile's settings into every symbol, and LLVM finds a function's counters by its
+//!    symbol.
+//! 2. Training is repeated only when the instrumented binary has changed, so `packages` and `image` ship the
+//!    same binary.
 
 use crate::process::{Error, Result, cargo, command, host, output, run, target_dir, workspace};
 use crate::process::{static_binary, static_build};
@@ -12,7 +14,8 @@ use std::time::SystemTime;
 
 /// The variable from which the build takes the commit that `kvnode version` prints.
 const COMMIT_VARIABLE: &str = "KVNODE_BUILD_COMMIT";
-/// The counters are inserted before link-time optimisation, so the instrumented build can omit that and the line tables.
+/// The counters are inserted before link-time optimisation, so the instrumented build can omit that and the
+/// line tables.
 const INSTRUMENT: [&str; 4] = ["-Cprofile-generate", "-Clto=off", "-Clinker-plugin-lto=no", "-Cdebuginfo=0"];
 
 /// The stripped binary, and the file with its symbols and line tables.
@@ -76,7 +79,8 @@ fn trained_profile() -> Result<PathBuf> {
     Ok(profile)
 }
 
-/// A process creates its file when it starts, and fills it only if it exits normally. `llvm-profdata` accepts empty files.
+/// A process creates its file when it starts, and fills it only if it exits normally. `llvm-profdata` accepts
+/// empty files.
 fn check_complete(raw: &Path) -> Result {
     let empty = output(command("find").arg(raw).arg("-empty"))?;
     if empty.is_empty() {
@@ -99,7 +103,8 @@ fn benches() -> Result<PathBuf> {
     Ok(target_dir().join("debug/kvnode-benches"))
 }
 
-/// Finds an `llvm-profdata` of the compiler's LLVM release. The format of raw profiles changes between releases.
+/// Finds an `llvm-profdata` of the compiler's LLVM release. The format of raw profiles changes between
+/// releases.
 fn llvm_profdata() -> Result<PathBuf> {
     let needed = llvm_release(&output(command("rustc").arg("-vV"))?)
         .ok_or_else(|| Error::Message("rustc -vV prints no LLVM version".to_owned()))?;

@@ -1,7 +1,8 @@
-//! Runs some tests after an edit: finds their test binaries in the sources, and builds only those, incrementally.
+//! Runs some tests after an edit: finds their test binaries in the sources, and builds only those,
+//! incrementally.
 //!
-//! Invariant: every command has `--workspace`. With `--package`, cargo would select other features, and compile the
-//! dependencies again.
+//! Invariant: every command has `--workspace`. With `--package`, cargo would select other features, and
+//! compile the dependencies again.
 
 use crate::process::{Error, Result, cargo, command, output, run, workspace};
 use std::collections::BTreeSet;

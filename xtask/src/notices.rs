@@ -39,7 +39,8 @@ pub(crate) fn update(only_checks: bool) -> Result {
 
 fn generate() -> Result<String> {
     let mut about = command(tool()?);
-    // Without the network, the tool cannot add texts from the crates' repositories, so the result depends only on Cargo.lock.
+    // Without the network, the tool cannot add texts from the crates' repositories, so the result depends
+    // only on Cargo.lock.
     run(cargo().args(["fetch", "--locked"]))?;
     about.args(["generate", "--frozen", "--fail", "--manifest-path", "node/Cargo.toml"]);
     let text = output(about.args(["--config", "xtask/notices/about.toml", "xtask/notices/crates.hbs"]))?;

@@ -9,7 +9,8 @@ use consul::at_agent::definition::{Definition, Subject};
 use formats::discovery::records::Status;
 use tokio::time::Instant;
 
-/// A host sends one request at a time for so many instances. Many small hosts then do not flood a new ring, and a large one is not slow.
+/// A host sends one request at a time for so many instances. Many small hosts then do not flood a new ring,
+/// and a large one is not slow.
 const SERVICES_PER_REQUEST: usize = 12;
 const REQUESTS_MAX: usize = 16;
 

@@ -1,10 +1,12 @@
-//! What many idle agents cost a durable ring of three, how soon they fill an empty one, how soon DNS shows a failure, and an agent's memory beside Consul's.
+//! What many idle agents cost a durable ring of three, how soon they fill an empty one, how soon DNS shows a
+//! failure, and an agent's memory beside Consul's.
 //!
-//! A simulated agent is the real one in this process, without DNS: it has its own port and connections, sends heartbeats, follows the members and runs
-//! its checks, which call a port of this program. DNS and memory are measured at one more agent, which is a process.
+//! A simulated agent is the real one in this process, without DNS: it has its own port and connections, sends
+//! heartbeats, follows the members and runs its checks, which call a port of this program. DNS and memory are
+//! measured at one more agent, which is a process.
 //!
-//! The simulated agents have a runtime of their own, with the same priority as the nodes. A client on that runtime would wait for seconds
-//! behind their tasks, and report that as the ring's latency.
+//! The simulated agents have a runtime of their own, with the same priority as the nodes. A client on that
+//! runtime would wait for seconds behind their tasks, and report that as the ring's latency.
 
 use agent::scripts::Scripts;
 use agent::{Host, HostSettings, Ports};
@@ -160,7 +162,8 @@ async fn wait_until_all_listed(settings: Settings, ip: Ipv4Addr) -> Res<()> {
     Ok(())
 }
 
-/// Replaces the ring by an empty one. The writes of another client show whether the returning agents crowd it out.
+/// Replaces the ring by an empty one. The writes of another client show whether the returning agents crowd it
+/// out.
 async fn time_return(settings: Settings, ring: &mut Ring, ip: Ipv4Addr) -> Res<()> {
     block_in_place(|| {
         ring.destroy()?;

@@ -1,7 +1,9 @@
-//! What a durable ring of three gains when the Rust client combines concurrent calls, and what a lone call pays for that.
+//! What a durable ring of three gains when the Rust client combines concurrent calls, and what a lone call
+//! pays for that.
 //!
-//! The sides take turns in short rounds, in a changing order. A ratio is the median of the rounds' ratios, so it does not depend on the
-//! machine's changing speed. The clients share the servers' cores, so only an optimised build of this program gives meaningful rates.
+//! The sides take turns in short rounds, in a changing order. A ratio is the median of the rounds' ratios, so
+//! it does not depend on the machine's changing speed. The clients share the servers' cores, so only an
+//! optimised build of this program gives meaningful rates.
 
 mod lone;
 

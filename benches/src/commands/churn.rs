@@ -1,7 +1,8 @@
-//! Ages a durable ring of three nodes with churn through all protocols, and fails unless its use of resources levels off.
+//! Ages a durable ring of three nodes with churn through all protocols, and fails unless its use of resources
+//! levels off.
 //!
-//! The last node is restarted again and again. The others run throughout, so that their leaks add up. The clients keep a fixed rate and
-//! no wall time is judged, so the machine may be busy with other work.
+//! The last node is restarted again and again. The others run throughout, so that their leaks add up. The
+//! clients keep a fixed rate and no wall time is judged, so the machine may be busy with other work.
 
 pub(super) mod clients;
 mod etcd;
@@ -29,13 +30,14 @@ const RESTARTED: usize = NODES - 1;
 const RECOVERS_WITHIN: Duration = Duration::from_mins(3);
 /// History is limited so that it stops growing within the first minutes.
 const FLAGS: [&str; 6] = ["--max-memory", "1GiB", "--history-retention", "2m", "--history-bytes-max", "4MiB"];
-/// A partition keeps some memory from its first session, TTL or collection on. With all 1024, that would grow throughout the run.
-/// Only a build with the feature `test-hooks` reads this variable.
+/// A partition keeps some memory from its first session, TTL or collection on. With all 1024, that would grow
+/// throughout the run. Only a build with the feature `test-hooks` reads this variable.
 const FEWER_PARTITIONS: (&str, &str) = ("WIRE_TEST_PARTITIONS", "64");
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Settings {
-    /// Length of the run. The write-ahead log needs about 20 minutes for its cycles, so a shorter run can fail
+    /// Length of the run. The write-ahead log needs about 20 minutes for its cycles, so a shorter run can
+    /// fail
     #[arg(long, default_value_t = 45, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     minutes: u64,
 }

@@ -1,9 +1,9 @@
 //! Compares a ring with etcd and with a plain gRPC server, in one run on one machine.
 //!
-//! Starts an echo server, rings of three and nine nodes (R = 3) and three members of the installed `etcd`, and loads
-//! them alternately with the same clients. The figure to compare is the CPU time, user and system, of all servers
-//! per successful operation: unlike throughput and latency, it hardly depends on other load on the machine.
-//! etcd syncs each change, so its data is in `/dev/shm` to keep the disk out of the comparison.
+//! Starts an echo server, rings of three and nine nodes (R = 3) and three members of the installed `etcd`,
+//! and loads them alternately with the same clients. The figure to compare is the CPU time, user and system,
+//! of all servers per successful operation: unlike throughput and latency, it hardly depends on other load on
+//! the machine. etcd syncs each change, so its data is in `/dev/shm` to keep the disk out of the comparison.
 
 mod scenarios;
 mod systems;
@@ -53,7 +53,8 @@ pub(crate) struct Settings {
     /// Leave etcd out
     #[arg(long)]
     no_etcd: bool,
-    /// Another build of kvnode, whose rings are loaded together with the first's, so that both share the machine's noise
+    /// Another build of kvnode, whose rings are loaded together with the first's, so that both share the
+    /// machine's noise
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
     /// Write the manual's charts into this folder

@@ -1,5 +1,5 @@
-//! Transactions under contention: hot keys, one transaction over many keys, and totals over all accounts of a bank
-//! during concurrent transfers.
+//! Transactions under contention: hot keys, one transaction over many keys, and totals over all accounts of a
+//! bank during concurrent transfers.
 //!
 //! Starts a ring of processes on this machine. Each hot-key run is repeated with AddOnNumber, which needs no
 //! transaction, as a baseline.

@@ -1,7 +1,8 @@
-//! What a continuous backup loses in a disaster and what it costs, for three memory-only nodes that save to a directory.
+//! What a continuous backup loses in a disaster and what it costs, for three memory-only nodes that save to a
+//! directory.
 //!
-//! The directory is created only after the latency without backups was measured. Values do not compress, and the small writes are
-//! spread over all large keys, so that every part of the data changes.
+//! The directory is created only after the latency without backups was measured. Values do not compress, and
+//! the small writes are spread over all large keys, so that every part of the data changes.
 
 use benches::closed_loop::LoadResult;
 use benches::keys::Keys;
@@ -84,7 +85,8 @@ impl Bench {
         self.put_all(&keys, SMALL_VALUE_BYTES)
     }
 
-    /// Writes at a fixed rate, however long each write takes. Also returns the bytes of the changed keys and values.
+    /// Writes at a fixed rate, however long each write takes. Also returns the bytes of the changed keys and
+    /// values.
     fn put_steadily(&mut self, seconds: u32) -> Res<(LoadResult, u64)> {
         let keys: Vec<String> = (0..seconds * WRITES_PER_SECOND).map(|_| self.small_key()).collect();
         let changed = keys.chunks(usize::try_from(DELTA_WRITES).map_err(text)?).flat_map(BTreeSet::from_iter);
@@ -123,14 +125,16 @@ impl Bench {
         until("a delta is published", TIMEOUT, || ensure(self.deltas()? != before, String::new))
     }
 
-    /// Makes a write, and returns when the delta with it has been published. The next one is then a whole interval away.
+    /// Makes a write, and returns when the delta with it has been published. The next one is then a whole
+    /// interval away.
     fn save_all(&self) -> Res<()> {
         std::thread::sleep(DELTA_INTERVAL * 3 / 2);
         self.put_all(&["tick".to_owned()], 1)?;
         self.wait_delta()
     }
 
-    /// The CPU time of all nodes for one delta, apart from what they use when idle. Also returns the files written while idle.
+    /// The CPU time of all nodes for one delta, apart from what they use when idle. Also returns the files
+    /// written while idle.
     fn delta_cpu(&mut self, nodes: &[Node]) -> Res<(Duration, usize)> {
         let (clock, pids) = (CpuClock::new()?, nodes.iter().map(Node::pid).collect::<Vec<_>>());
         self.save_all()?;
@@ -152,7 +156,8 @@ impl Bench {
         Ok((total / CPU_ROUNDS, idle_files))
     }
 
-    /// Kills all nodes shortly before a delta, which is the worst moment. Returns the value of `clock_ms` that was written last.
+    /// Kills all nodes shortly before a delta, which is the worst moment. Returns the value of `clock_ms`
+    /// that was written last.
     fn destroy(&mut self, nodes: Vec<Node>) -> Res<u128> {
         self.save_all()?;
         let (began, before, mut published_at) = (Instant::now(), self.deltas()?, None);

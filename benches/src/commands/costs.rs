@@ -1,7 +1,8 @@
-//! Counts the instructions and allocations that three memory-only nodes need for an operation, and compares them with `costs.csv`.
+//! Counts the instructions and allocations that three memory-only nodes need for an operation, and compares
+//! them with `costs.csv`.
 //!
-//! The counts do not depend on the machine's load, because the nodes' clocks stand still (`counted_ring`), and the calls arrive in
-//! fixed groups (`workload`), each in one write (`relay`).
+//! The counts do not depend on the machine's load, because the nodes' clocks stand still (`counted_ring`),
+//! and the calls arrive in fixed groups (`workload`), each in one write (`relay`).
 
 mod counted_ring;
 mod relay;

@@ -1,4 +1,5 @@
-//! Finds with and without an index, compared with listing the same documents from etcd, and what they cost other clients.
+//! Finds with and without an index, compared with listing the same documents from etcd, and what they cost
+//! other clients.
 //!
 //! The documents are JSON text. Each value of their field `city` occurs a hundred times.
 

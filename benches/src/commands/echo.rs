@@ -1,4 +1,5 @@
-//! The echo server's process. This program doubles as it, so the server needs no separate build and is never stale.
+//! The echo server's process. This program doubles as it, so the server needs no separate build and is never
+//! stale.
 
 use benches::{echo, runtime, secure};
 use harness::Res;

@@ -1,7 +1,8 @@
 //! The cost of extreme loads for a node and its other clients: a collection of ten million keys, ten thousand
 //! watchers, and as many watchers that never read their events.
 //!
-//! Starts one node. A background client repeatedly writes a small key; its latency shows the impact on others.
+//! Starts one node. A background client repeatedly writes a small key; its latency shows the impact on
+//! others.
 
 use benches::usage::resident_bytes;
 use client::{Client, Collection, Edit, Range, Span, Value};

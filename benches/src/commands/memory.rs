@@ -1,4 +1,5 @@
-//! The resident memory of one server as keys are written, overwritten and deleted, compared with etcd and Redis.
+//! The resident memory of one server as keys are written, overwritten and deleted, compared with etcd and
+//! Redis.
 
 use benches::closed_loop::Servers;
 use benches::etcd_calls::first_read;

@@ -1,4 +1,5 @@
-//! kvnode and etcd on slow links: a join, the latency beside a far server, and the traffic of an idle cluster.
+//! kvnode and etcd on slow links: a join, the latency beside a far server, and the traffic of an idle
+//! cluster.
 
 mod cluster;
 mod probes;
@@ -58,13 +59,15 @@ pub(crate) struct Settings {
     /// The data of a join, as the seconds that it needs on the link
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(1..=600))]
     data_seconds: u32,
-    /// Length of a measurement of latency. TCP with BBR nearly stops once in ten seconds, which a shorter one would blame on the join
+    /// Length of a measurement of latency. TCP with BBR nearly stops once in ten seconds, which a shorter one
+    /// would blame on the join
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// The time for leaders to move, before the parts far and idle measure
     #[arg(long, default_value_t = 10)]
     settle_seconds: u64,
-    /// Give the joining server only idle CPU time, so that it does not take the others', as on a host of its own
+    /// Give the joining server only idle CPU time, so that it does not take the others', as on a host of its
+    /// own
     #[arg(long)]
     idle_joiner: bool,
 }

@@ -1,4 +1,5 @@
-//! The CPU time of an ordered find, relative to an indexed one, and of `usage` with many keys, relative to few.
+//! The CPU time of an ordered find, relative to an indexed one, and of `usage` with many keys, relative to
+//! few.
 
 use benches::closed_loop::LoadResult;
 use benches::metrics::settled;
@@ -59,8 +60,8 @@ async fn preload(
     Ok(())
 }
 
-/// The times of creation are in another order than the keys. `buyer` repeats the customer, so that each find has
-/// only its own index to choose from.
+/// The times of creation are in another order than the keys. `buyer` repeats the customer, so that each find
+/// has only its own index to choose from.
 fn order(number: u32) -> (String, String) {
     let (customer, created) = (number % CUSTOMERS, number.wrapping_mul(0x9e37_79b1));
     let document = format!(
@@ -96,7 +97,8 @@ async fn usage(keys: &Keys, (prefix, count): (&str, u32)) -> Res<()> {
     Ok(())
 }
 
-/// Prints the CPU time of a call, and of its baseline. `call` gets a running number, and whether it is the baseline.
+/// Prints the CPU time of a call, and of its baseline. `call` gets a running number, and whether it is the
+/// baseline.
 async fn compare(
     settings: &Settings,
     ring: &Ring,

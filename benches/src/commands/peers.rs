@@ -1,7 +1,8 @@
-//! The Go client beside Go clients of etcd, ZooKeeper and PostgreSQL. Each system has three durable servers on this machine.
+//! The Go client beside Go clients of etcd, ZooKeeper and PostgreSQL. Each system has three durable servers
+//! on this machine.
 //!
-//! All servers run throughout, and the systems take turns in short rounds. A ratio is the median of the rounds' ratios.
-//! `benches/drivers/peers` has the clients and the workloads.
+//! All servers run throughout, and the systems take turns in short rounds. A ratio is the median of the
+//! rounds' ratios. `benches/drivers/peers` has the clients and the workloads.
 
 mod servers;
 
@@ -73,7 +74,8 @@ pub(crate) struct Settings {
     /// Rounds of each workload; the table has their medians
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// For how long ZooKeeper is loaded first, so that Java compiles it; the other systems get a tenth of that
+    /// For how long ZooKeeper is loaded first, so that Java compiles it; the other systems get a tenth of
+    /// that
     #[arg(long, default_value_t = 40)]
     warm_up_seconds: u64,
 }
@@ -94,7 +96,8 @@ impl System {
         Ok(System { name, driver, pids })
     }
 
-    /// The figures of one round, and the client's CPU time for an operation in µs, unless the system lacks the workload.
+    /// The figures of one round, and the client's CPU time for an operation in µs, unless the system lacks
+    /// the workload.
     fn measure(&mut self, workload: &str, milliseconds: u64) -> Res<Option<(Figures, f64)>> {
         if self.driver.ask(&format!("prepare {workload}"))? != "ready" {
             return Ok(None);

@@ -1,6 +1,8 @@
-//! What it costs three durable nodes to count plain keys in a transaction, and to deliver whole transactions to a watch.
+//! What it costs three durable nodes to count plain keys in a transaction, and to deliver whole transactions
+//! to a watch.
 //!
-//! Each is compared with the same work without that guarantee, in turns. CPU times leave out the nodes' idle use.
+//! Each is compared with the same work without that guarantee, in turns. CPU times leave out the nodes' idle
+//! use.
 
 use super::watches::{delay_ms, in_parallel, receive, row};
 use super::width::meter::{Meter, Round};

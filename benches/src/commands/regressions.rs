@@ -1,7 +1,8 @@
-//! What one leader for many partitions could make worse, compared with another build: the busiest thread, larger rings,
-//! large writes, memory and the loss of a node.
+//! What one leader for many partitions could make worse, compared with another build: the busiest thread,
+//! larger rings, large writes, memory and the loss of a node.
 //!
-//! All rings are durable, and this build's Rust client drives them. The two builds take turns in short rounds.
+//! All rings are durable, and this build's Rust client drives them. The two builds take turns in short
+//! rounds.
 
 use super::transactions::bank::{BankApi, Teller};
 use super::transactions::library;
@@ -140,7 +141,8 @@ impl Side {
         }
     }
 
-    /// Kills the node that leads the most partitions. Returns the milliseconds until a key of each hundred is written.
+    /// Kills the node that leads the most partitions. Returns the milliseconds until a key of each hundred is
+    /// written.
     async fn fail_over(&mut self) -> Res<f64> {
         let led = |addr| block_in_place(|| Metrics::scrape(addr))?.sum("kvnode_partitions_led");
         let counts: Vec<f64> = self.ring.client_addrs().into_iter().map(led).collect::<Res<_>>()?;

@@ -1,7 +1,9 @@
-//! How the throughput grows with the number of servers, for a memory-only ring and for etcd with its data in memory.
+//! How the throughput grows with the number of servers, for a memory-only ring and for etcd with its data in
+//! memory.
 //!
-//! Each server is a container with the same small share of a core, so that one machine stands for many. The load begins without that
-//! limit, while the client learns the leaders. Only the calls that end in a later interval under the limit count.
+//! Each server is a container with the same small share of a core, so that one machine stands for many. The
+//! load begins without that limit, while the client learns the leaders. Only the calls that end in a later
+//! interval under the limit count.
 
 mod cluster;
 mod load;
@@ -42,7 +44,8 @@ pub(crate) struct Settings {
     /// Writes in flight for each node of a ring; transfers get an eighth of that
     #[arg(long, default_value_t = 512, value_parser = value_parser!(u32).range(8..=10_000))]
     clients: u32,
-    /// Writes in flight for a whole cluster of etcd, whose one leader orders them all; transfers get a quarter of that
+    /// Writes in flight for a whole cluster of etcd, whose one leader orders them all; transfers get a
+    /// quarter of that
     #[arg(long, default_value_t = 512, value_parser = value_parser!(u32).range(4..=10_000))]
     etcd_clients: u32,
     /// Send each call of the Rust client on its own, as those to etcd are

@@ -1,7 +1,8 @@
-//! What a scheduled backup costs a ring of three nodes with a secret: its clients' latency, and its nodes' memory.
+//! What a scheduled backup costs a ring of three nodes with a secret: its clients' latency, and its nodes'
+//! memory.
 //!
-//! The destination is created only after the latency without a backup was measured, so the first backup that succeeds has all keys.
-//! Values do not compress.
+//! The destination is created only after the latency without a backup was measured, so the first backup that
+//! succeeds has all keys. Values do not compress.
 
 use benches::closed_loop::{LoadResult, repeat};
 use benches::key_text;

@@ -1,7 +1,8 @@
 //! Compares how three durable nodes and three members of etcd cope with little and with much data.
 //!
-//! Each run loads values that do not compress, and overwrites them all, which causes checkpoints. One member is down during the
-//! last tenth of that. All members are then killed and started, and a backup is restored into a new cluster.
+//! Each run loads values that do not compress, and overwrites them all, which causes checkpoints. One member
+//! is down during the last tenth of that. All members are then killed and started, and a backup is restored
+//! into a new cluster.
 
 pub(super) mod cluster;
 pub(super) mod writes;
@@ -16,7 +17,8 @@ use std::time::{Duration, Instant};
 use writes::Writer;
 
 const ABSENT: usize = NODES - 1;
-/// So many new keys with empty values reach every partition, and show when a member has caught up in all of them.
+/// So many new keys with empty values reach every partition, and show when a member has caught up in all of
+/// them.
 const MARKER_KEYS: u32 = 10_000;
 
 #[derive(Debug, clap::Args)]

@@ -1,8 +1,10 @@
-//! A standby's lag, its memory while it moves on to a new base, and the time from its promotion to the first commit.
+//! A standby's lag, its memory while it moves on to a new base, and the time from its promotion to the first
+//! commit.
 //!
 //! With `--planned`, it measures the time from a demotion to the first commit at the other site instead.
 //!
-//! The source is one memory-only node that saves to a directory. Values do not compress, and the steady writes are spread over all keys.
+//! The source is one memory-only node that saves to a directory. Values do not compress, and the steady
+//! writes are spread over all keys.
 
 use benches::keys::Keys;
 use benches::usage::{megabytes, peak_resident_bytes, reset_peak_resident_bytes, resident_bytes};
@@ -37,7 +39,8 @@ pub(crate) struct Settings {
     /// How long to measure the lag
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(20..10_000))]
     seconds: u64,
-    /// Measure a planned move between two sites of that many durable nodes, through SeaweedFS on this machine; needs `weed`
+    /// Measure a planned move between two sites of that many durable nodes, through SeaweedFS on this
+    /// machine; needs `weed`
     #[arg(long)]
     planned: bool,
 }
@@ -116,7 +119,8 @@ impl Sites {
         Ok((highest, result))
     }
 
-    /// The source takes a base under steady writes. Returns the highest lag until the standby is in the new chain.
+    /// The source takes a base under steady writes. Returns the highest lag until the standby is in the new
+    /// chain.
     fn pass_base(&mut self) -> Res<Duration> {
         let endpoint = self.source.endpoint();
         let saving = std::thread::spawn(move || Sites::save_base(&endpoint));
@@ -125,7 +129,8 @@ impl Sites {
         Ok(during.max(self.write_until(|sites| Ok(sites.state()?.point.starts_with(&chain)))?))
     }
 
-    /// The standby misses the end of its chain, so it compares all its data with the new base. Returns how long that takes.
+    /// The standby misses the end of its chain, so it compares all its data with the new base. Returns how
+    /// long that takes.
     fn compare_with_base(&mut self) -> Res<Duration> {
         self.standby.iter().try_for_each(|node| node.signal("STOP"))?;
         (0..100).try_for_each(|_| self.write_some())?;
@@ -184,7 +189,8 @@ fn measure(settings: &Settings, size: u32) -> Res<()> {
     cli::get(&endpoint, &key_text(count - 1)).map(drop)
 }
 
-/// Writes steadily until `is_over`, and returns the number of the last batch that was acknowledged. The key `batch` holds it.
+/// Writes steadily until `is_over`, and returns the number of the last batch that was acknowledged. The key
+/// `batch` holds it.
 fn write_steadily(runtime: &Runtime, kv: &Client, mut keys: Keys, is_over: &AtomicBool) -> i64 {
     let (mut acknowledged, mut next) = (0, Instant::now());
     while !is_over.load(Ordering::Relaxed) {

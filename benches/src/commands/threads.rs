@@ -1,7 +1,8 @@
 //! The CPU time of a durable ring with and without IO threads: in total, and of its busiest thread.
 //!
-//! The busiest thread's time for a call can be measured on two cores, and limits the throughput on many. Times are also given in
-//! echoes, the CPU time of a plain gRPC server for a call in the same round, which makes machines comparable.
+//! The busiest thread's time for a call can be measured on two cores, and limits the throughput on many.
+//! Times are also given in echoes, the CPU time of a plain gRPC server for a call in the same round, which
+//! makes machines comparable.
 
 use crate::commands::echo;
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers};
@@ -32,9 +33,11 @@ const WRITERS: usize = 16;
 enum Load {
     Native(BenchWorkload),
     Etcd(EtcdWorkload),
-    /// The clients share [`FEW_CONNECTIONS`], as the goroutines of a few programs do. More calls then arrive at once.
+    /// The clients share [`FEW_CONNECTIONS`], as the goroutines of a few programs do. More calls then arrive
+    /// at once.
     Multiplexed(EtcdWorkload),
-    /// Reads beside [`WRITERS`] more clients that write. The rate and the latency are those of the reads, the CPU time is that of both.
+    /// Reads beside [`WRITERS`] more clients that write. The rate and the latency are those of the reads, the
+    /// CPU time is that of both.
     ReadBesideWrites,
     /// [`EtcdWorkload::ObjectUpdate`] on a ring with TLS, with a watcher for each hundred keys.
     Kubernetes,

@@ -1,8 +1,9 @@
 //! The load on which the shipped binary is trained for profile-guided optimisation.
 //!
-//! The compiler optimises code that never ran for size, so the load is broad: frequent calls come from [`calls`], and the rarer ones
-//! from the churn's clients. Its keys, values and mix differ from those of the benchmarks, which would otherwise overstate the gain.
-//! The number of frequent calls is fixed, so a busy machine only takes longer.
+//! The compiler optimises code that never ran for size, so the load is broad: frequent calls come from
+//! [`calls`], and the rarer ones from the churn's clients. Its keys, values and mix differ from those of the
+//! benchmarks, which would otherwise overstate the gain. The number of frequent calls is fixed, so a busy
+//! machine only takes longer.
 
 mod calls;
 
@@ -21,7 +22,8 @@ use std::time::{Duration, Instant};
 use tls::Files;
 use tokio::task::JoinSet;
 
-/// The number of callers, and how often each runs through the mix. Nodes batch the calls of many, but not those of few.
+/// The number of callers, and how often each runs through the mix. Nodes batch the calls of many, but not
+/// those of few.
 const PHASES: [(usize, usize); 2] = [(3, 3), (48, 2)];
 /// Calls fail when the machine stalls. Of each kind, at most one in so many may.
 const CALLS_PER_FAILURE_MIN: usize = 5;
@@ -92,7 +94,8 @@ async fn repeat(mut caller: TrainingClient, passes: usize) -> Vec<(&'static str,
     failures
 }
 
-/// Runs the code that handles all data at once: a backup, an export and an import, and a replay or a transfer.
+/// Runs the code that handles all data at once: a backup, an export and an import, and a replay or a
+/// transfer.
 fn maintain(ring: &mut Ring, folder: &Path) -> Res<()> {
     let [backup, export] = ["ring.backup", "keys.jsonl"].map(|name| folder.join(name).display().to_string());
     for args in [

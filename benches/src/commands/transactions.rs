@@ -1,7 +1,8 @@
-//! Transactions in a ring of three durable nodes, compared with three members of etcd or another build on the same disk.
+//! Transactions in a ring of three durable nodes, compared with three members of etcd or another build on the
+//! same disk.
 //!
-//! The two take turns in short rounds, and a ratio is the median of the rounds' ratios, so it does not depend on the
-//! machine's changing speed.
+//! The two take turns in short rounds, and a ratio is the median of the rounds' ratios, so it does not depend
+//! on the machine's changing speed.
 
 pub(super) mod bank;
 mod collection;

@@ -1,4 +1,5 @@
-//! Watches of every change on a durable ring: their delay compared with etcd's, their catching up, and the cost of idle ones.
+//! Watches of every change on a durable ring: their delay compared with etcd's, their catching up, and the
+//! cost of idle ones.
 
 use benches::closed_loop::Servers;
 use benches::etcd_calls::first_read;
@@ -23,7 +24,8 @@ use tokio_stream::StreamExt;
 
 /// The pause between an event and the next write.
 const PAUSE: Duration = Duration::from_millis(10);
-/// A watcher gets a response without events about this often, so the idle CPU time is measured over two such periods.
+/// A watcher gets a response without events about this often, so the idle CPU time is measured over two such
+/// periods.
 const IDLE_TIME: Duration = Duration::from_millis(6500);
 const WRITERS: u32 = 256;
 /// The watchers that share one connection.

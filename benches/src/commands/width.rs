@@ -1,8 +1,9 @@
-//! The servers' CPU time for each kind of operation, through each interface and with a small and a large input, beside etcd's or Consul's.
+//! The servers' CPU time for each kind of operation, through each interface and with a small and a large
+//! input, beside etcd's or Consul's.
 //!
-//! One call is in flight, except in the rows that grant or renew many leases. Each row makes a fixed number of calls, and the servers' idle
-//! use is subtracted. So the figures do not depend on the speed of this program.
-//! The interfaces of a row take turns in each round, and the table has the medians.
+//! One call is in flight, except in the rows that grant or renew many leases. Each row makes a fixed number
+//! of calls, and the servers' idle use is subtracted. So the figures do not depend on the speed of this
+//! program. The interfaces of a row take turns in each round, and the table has the medians.
 
 mod clusters;
 mod etcd;
@@ -58,7 +59,8 @@ pub(crate) struct Settings {
     /// Rounds of each row
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Repeat each line under `perf record`, and save a profile of the nodes in this directory. Restarts and restores get none
+    /// Repeat each line under `perf record`, and save a profile of the nodes in this directory. Restarts and
+    /// restores get none
     #[arg(long, value_name = "DIR")]
     profile: Option<PathBuf>,
 }

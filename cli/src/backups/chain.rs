@@ -19,7 +19,8 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-/// The search for a whole point gives up after so many broken ones, since each can cost the download of a chain.
+/// The search for a whole point gives up after so many broken ones, since each can cost the download of a
+/// chain.
 const CANDIDATES_MAX: usize = 8;
 
 /// How a user can accept a full backup that is not encrypted.
@@ -69,7 +70,8 @@ impl StoredChain {
         self.links.iter().filter_map(|link| link.bytes).sum()
     }
 
-    /// Adds the latest whole point to an error that the merge has not found itself, if the ring saves continuously.
+    /// Adds the latest whole point to an error that the merge has not found itself, if the ring saves
+    /// continuously.
     pub(super) fn explain(self: &Rc<Self>, broken: BrokenLink) -> Diagnostic {
         let has_deltas = |last| self.points_up_to(last).is_ok_and(|points| !points.chains().is_empty());
         // Without the right secret, every point would look broken.
@@ -93,7 +95,8 @@ impl StoredChain {
         Points::read(storage, &listing, backups, Some(last.ring), Some(last.latest_time_ms), Reach::Ranges)
     }
 
-    /// The value of `--at` for the latest whole point before `last`. It may be in another chain, since chains overlap in time.
+    /// The value of `--at` for the latest whole point before `last`. It may be in another chain, since chains
+    /// overlap in time.
     ///
     /// The first `whole_links` of this chain were verified, and the others cannot be used.
     fn find_whole_point(&self, last: &StoredBackup, whole_links: usize) -> Option<String> {

@@ -102,7 +102,8 @@ pub(crate) struct Found {
     pub(super) storage: Box<dyn Storage>,
     /// A full backup, and the deltas after it up to that point.
     pub(super) links: Vec<StoredLink>,
-    /// The points of its ring, up to and including this one. It is empty if the user named the file, and not just its destination.
+    /// The points of its ring, up to and including this one. It is empty if the user named the file, and not
+    /// just its destination.
     pub(super) history: Vec<StoredBackup>,
 }
 
@@ -125,7 +126,8 @@ pub(super) fn at_text(point: &StoredBackup, all: &[StoredBackup], location: &Loc
     if is_selected { point_time_text(point.time_s) } else { point.name.clone() }
 }
 
-/// Refuses a path that names a delta. It checks only the name, because the file may be encrypted or in a bucket.
+/// Refuses a path that names a delta. It checks only the name, because the file may be encrypted or in a
+/// bucket.
 fn refuse_delta(path: &Path) -> Result<(), Diagnostic> {
     let text = path.to_string_lossy();
     let (destination, name) = text.rsplit_once('/').unwrap_or((".", &text));

@@ -28,7 +28,8 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Says that keys were left out, if any were. That is no finding, because the ring would not have them either.
+/// Says that keys were left out, if any were. That is no finding, because the ring would not have them
+/// either.
 pub(crate) fn report_expired(output: &mut Output, expired: u64) {
     if expired > 0 {
         let keys = count_text(expired, "key");

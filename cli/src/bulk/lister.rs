@@ -13,16 +13,16 @@ use tokio::time::{Instant, sleep};
 
 /// The most keys that a node returns in a page.
 const PAGE_KEYS: u32 = 10_000;
-/// How long a page is retried, as a multiple of `--timeout`, and the pause between attempts. Without a quorum, it is retried for
-/// one timeout.
+/// How long a page is retried, as a multiple of `--timeout`, and the pause between attempts. Without a
+/// quorum, it is retried for one timeout.
 const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The next keys of a listing.
 pub(crate) type ListedRange = Vec<(String, ListedKey)>;
 
-/// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the others.
-/// Permissions go by prefix, so a user who may read the prefix itself as a key may read them all.
+/// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the
+/// others. Permissions go by prefix, so a user who may read the prefix itself as a key may read them all.
 pub(crate) async fn check_permission(client: &Client, prefix: &str) -> Result<(), Diagnostic> {
     let Err(e) = client.get(prefix).await else { return Ok(()) };
     let report = diagnose(e);

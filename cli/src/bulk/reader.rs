@@ -64,7 +64,8 @@ pub(crate) fn take_lowest<T>(a: &mut VecDeque<T>, b: &mut VecDeque<T>, key: fn(&
     (a.pop_front_if(|_| order.is_le()), b.pop_front_if(|_| order.is_ge()))
 }
 
-/// A cursor over a collection. Unless it has a revision, each page shows the collection as it is when that page is read.
+/// A cursor over a collection. Unless it has a revision, each page shows the collection as it is when that
+/// page is read.
 pub(crate) struct Reader<'a> {
     client: &'a Client,
     name: &'a str,

@@ -19,7 +19,8 @@ const PROBE_TTL: Duration = Duration::from_mins(1);
 pub(crate) struct Write {
     pub(crate) item: Item,
     pub(crate) is_delete: bool,
-    /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it has changed since.
+    /// The revision that last changed the key at the destination; 0 if it is absent. Nothing is written if it
+    /// has changed since.
     pub(crate) expected: u64,
     /// The TTL that the key gets instead of the item's lease.
     pub(crate) ttl: Option<Duration>,
@@ -44,8 +45,8 @@ impl<'a> Writer<'a> {
         Writer { client, name, is_served_to_etcd: false }
     }
 
-    /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they conflicted with a
-    /// concurrent change or their outcome is unknown: the next pass finds what is left.
+    /// Applies writes whose keys are either all UTF-8 or all binary, and returns their revision. None if they
+    /// conflicted with a concurrent change or their outcome is unknown: the next pass finds what is left.
     pub(crate) async fn apply(&mut self, writes: &[Write]) -> Result<Option<u64>, Diagnostic> {
         let applied = if writes.iter().all(|w| w.item.text_key().is_some()) {
             self.by_edit(writes).await

@@ -54,7 +54,8 @@ pub(super) enum GuardEvent {
     Exited(u8),
     /// The deadline came while the command was running.
     Expired,
-    /// Text for the user. The guard prints nothing, because a write to a terminal or a full pipe could block it.
+    /// Text for the user. The guard prints nothing, because a write to a terminal or a full pipe could block
+    /// it.
     Warning(String),
     /// No process is left.
     Finished,
@@ -101,7 +102,8 @@ impl Channel {
         Ok(Channel { lines: BufReader::new(reader).lines(), writer: socket })
     }
 
-    /// Never blocks. The message is dropped if the other side is dead, or has been stopped for hundreds of messages.
+    /// Never blocks. The message is dropped if the other side is dead, or has been stopped for hundreds of
+    /// messages.
     pub(super) fn send(&self, message: &impl Serialize) {
         if let Ok(line) = serde_json::to_string(message) {
             // Rust programs ignore SIGPIPE.

@@ -51,7 +51,8 @@ impl Guard {
 
         let mut process = this_program()?;
         process.args(["run-under", &std::process::id().to_string(), "--"]).args(&self.command).stdin(stdin);
-        // At a terminal the command stays in the shell's job, so that it can read input and Ctrl-Z suspends it.
+        // At a terminal the command stays in the shell's job, so that it can read input and Ctrl-Z suspends
+        // it.
         if !has_terminal() {
             process.process_group(0);
         }

@@ -16,7 +16,8 @@ use std::io;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
-/// All signals of every Unix system that can be caught, except those that report this process's own faults, children and I/O.
+/// All signals of every Unix system that can be caught, except those that report this process's own faults,
+/// children and I/O.
 const FORWARDED: [Signal; 14] = [
     Signal::HUP,
     Signal::INT,

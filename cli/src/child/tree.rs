@@ -33,7 +33,8 @@ impl Tree {
         self.descendants.follow(command);
     }
 
-    /// All its processes, parents first: a script that is signalled after its child would go on to its next line.
+    /// All its processes, parents first: a script that is signalled after its child would go on to its next
+    /// line.
     pub(super) fn processes(&mut self) -> Vec<Process> {
         self.descendants.list(&self.inherited)
     }

@@ -13,7 +13,8 @@ use proto::v1;
 use shares::{has_left, partitions_held, share_rows, state_text};
 use std::collections::BTreeMap;
 
-/// On a terminal, `members` drops these columns, in this order, until its lines have at most `LINE_CHARS_MAX` characters.
+/// On a terminal, `members` drops these columns, in this order, until its lines have at most `LINE_CHARS_MAX`
+/// characters.
 const OPTIONAL_COLUMNS: [&str; 7] = ["RTT", "HEARD", "CLIENTS", "BYTES_MAX", "KEYS", "BYTES", "PARTITIONS"];
 const LINE_CHARS_MAX: usize = 100;
 

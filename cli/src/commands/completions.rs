@@ -32,7 +32,8 @@ fn with_hints(command: Command) -> Command {
     command.mut_args(hint).mut_subcommands(with_hints)
 }
 
-/// The flags of commands that are followed by a value. A flag that is a switch in another command is left out.
+/// The flags of commands that are followed by a value. A flag that is a switch in another command is left
+/// out.
 fn flags_with_value(root: &Command) -> String {
     let flags = |takes_value: bool| -> BTreeSet<String> {
         let all = root.get_subcommands().flat_map(Command::get_arguments);

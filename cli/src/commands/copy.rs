@@ -308,7 +308,8 @@ impl Copy {
         Ok(output)
     }
 
-    /// Counts the keys that only the destination has, and with `--delete` deletes them. Returns a warning if any are left.
+    /// Counts the keys that only the destination has, and with `--delete` deletes them. Returns a warning if
+    /// any are left.
     async fn settle_extra_keys(
         &self,
         copier: &KeyCopier,
@@ -383,15 +384,16 @@ impl Copy {
     }
 }
 
-/// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped since. Empty if they
-/// cannot be listed, which the final comparison reports.
+/// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped
+/// since. Empty if they cannot be listed, which the final comparison reports.
 async fn expiring_keys(to: &Client, target: &ClientOptions) -> BTreeSet<String> {
     let listing = Lister::new(to, target, "").all_without_retries().await.unwrap_or_default();
     let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
     expiring.map(|(key, _)| key).collect()
 }
 
-/// Returns notes about what was left. Users are never copied, because that would open the destination to the source's tokens.
+/// Returns notes about what was left. Users are never copied, because that would open the destination to the
+/// source's tokens.
 async fn copy_indexes(from: &Client, to: &Client) -> Vec<String> {
     let indexes = match from.indexes().await.map_err(diagnose) {
         Ok(indexes) => left_behind::add_indexes(to, &indexes).await,

@@ -476,7 +476,8 @@ impl Export {
     }
 }
 
-/// If the error says that the export has lost its instant, this replaces its fix, which is meant for a program.
+/// If the error says that the export has lost its instant, this replaces its fix, which is meant for a
+/// program.
 fn with_fix_if_lost(report: Diagnostic, remedy: &str) -> Diagnostic {
     if ![errors::SNAPSHOT_LOST, errors::REVISION_COMPACTED].contains(&report.code) {
         return report;

@@ -35,8 +35,8 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Healthcheck {
     /// For a container's health check, because some platforms publish DNS names only for healthy
     /// containers. The check also passes while no join address resolves, and while a node that is durable or
-    /// misses a name finds no ready node at them. After it has passed once, it fails only if the process has not been live for a
-    /// minute
+    /// misses a name finds no ready node at them. After it has passed once, it fails only if the process has
+    /// not been live for a minute
     #[arg(long)]
     or_awaiting_names: bool,
     /// Check liveness (/livez) instead of readiness
@@ -49,8 +49,8 @@ pub(crate) struct Healthcheck {
 
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for DNS lookups and probes of peers, and for the liveness probe of a container. The image and deployed stacks
-/// allow three seconds for the whole check, and a distant peer needs most of that.
+/// The timeout for DNS lookups and probes of peers, and for the liveness probe of a container. The image and
+/// deployed stacks allow three seconds for the whole check, and a distant peer needs most of that.
 const CONTAINER_TIMEOUT: Duration = Duration::from_millis(2400);
 
 impl Healthcheck {
@@ -58,7 +58,8 @@ impl Healthcheck {
         if let Some(listen) = self.await_all {
             return await_all::run(&target.endpoint, listen).await;
         }
-        // Without an endpoint, use the local node's address, or the one that this environment would configure.
+        // Without an endpoint, use the local node's address, or the one that this environment would
+        // configure.
         let settings = || match local_node::server_layers() {
             Some(layers) => Settings::from_layers(&layers),
             None => Settings::from_layers(&ServerFlags::default().layers()?),
@@ -158,7 +159,8 @@ impl Answer {
         };
         let (is_ok, text) = match tokio::time::timeout(timeout, answer).await {
             Ok(Ok((is_ok, text))) => return Answer { is_ok, has_answered: true, text },
-            // A restart would not fix an expired certificate. It would stop every node and lose the ring's data.
+            // A restart would not fix an expired certificate. It would stop every node and lose the ring's
+            // data.
             Ok(Err(e)) if is_liveness && tls_error(&e).is_some() => {
                 (true, format!("{endpoint} is not checked further: {}\n", explain_tls_error(e)))
             }
@@ -171,8 +173,8 @@ impl Answer {
     }
 }
 
-/// Whether a memory-only node is waiting for DNS: none of its join addresses resolves yet, or some do not and no node at the
-/// others is ready. A lookup that times out counts as unresolved.
+/// Whether a memory-only node is waiting for DNS: none of its join addresses resolves yet, or some do not and
+/// no node at the others is ready. A lookup that times out counts as unresolved.
 async fn awaits_names(settings: &Settings, has_answered: bool) -> bool {
     if settings.join.is_empty() || settings.create {
         return false;
@@ -187,8 +189,8 @@ async fn awaits_names(settings: &Settings, has_answered: bool) -> bool {
 }
 
 /// Whether a node is waiting for its peers: it has join addresses, and no node there is ready. Such a node
-/// must be found by name before it can have a quorum. Beside a ready peer it only has to catch up, which a rolling
-/// update must wait for. Peers are assumed to have this node's client port.
+/// must be found by name before it can have a quorum. Beside a ready peer it only has to catch up, which a
+/// rolling update must wait for. Peers are assumed to have this node's client port.
 async fn awaits_peers(settings: &Settings) -> bool {
     let port = settings.local_client_addr().port();
     let tls = ProbeTls::of_node(settings);
@@ -203,7 +205,8 @@ async fn awaits_peers(settings: &Settings) -> bool {
     !probes.is_empty() && !any_succeeds(probes).await
 }
 
-/// Asks a peer even if its TLS settings lock this node out. Such a node is not just waiting for names, and an update must stop at it.
+/// Asks a peer even if its TLS settings lock this node out. Such a node is not just waiting for names, and an
+/// update must stop at it.
 async fn may_be_ready(peer: SocketAddr, own: Option<ProbeTls>) -> bool {
     let (peer, has_tls) = (peer.to_string(), own.is_some());
     let other = match probe(&peer, "/readyz", own).await {

@@ -129,7 +129,8 @@ pub(crate) struct Import {
     selection: OnceLock<Selection>,
 }
 
-/// Which keys of the file are imported. It is fixed once, so that all passes over the file find the same keys.
+/// Which keys of the file are imported. It is fixed once, so that all passes over the file find the same
+/// keys.
 #[derive(Debug)]
 struct Selection {
     prefixes: Prefixes,
@@ -575,8 +576,8 @@ struct RunningBatches<'a> {
     /// Each returns what its batch has done, and the batch's size if it is complete.
     tasks: JoinSet<(Counts, Result<usize, Diagnostic>)>,
     bytes: usize,
-    /// Whether most keys of the last batch that ended were new. Reading such keys first is wasted, but a refused write takes a
-    /// log entry, so a repeated import reads first.
+    /// Whether most keys of the last batch that ended were new. Reading such keys first is wasted, but a
+    /// refused write takes a log entry, so a repeated import reads first.
     expects_new_keys: bool,
 }
 

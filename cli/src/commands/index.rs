@@ -48,7 +48,8 @@ enum IndexCommand {
 
 #[derive(Debug, Args)]
 struct Definition {
-    /// The fields, as an expression names them. A find can be ordered by the last, if it fixes the others with ==
+    /// The fields, as an expression names them. A find can be ordered by the last, if it fixes the others
+    /// with ==
     #[arg(required = true, value_name = "FIELD")]
     fields: Vec<String>,
     /// Only keys with this prefix; a find must use the same, or a longer one

@@ -20,8 +20,9 @@ const STALL_TIME: Duration = Duration::from_mins(2);
 
 /// Show or change the number of copies of each key.
 ///
-/// The ring keeps serving while it copies or drops replicas, and continues if this command is interrupted. A number that does not fit
-/// into the nodes' memory and disks is refused. The exit code is 8 if partitions have yet to move.
+/// The ring keeps serving while it copies or drops replicas, and continues if this command is interrupted. A
+/// number that does not fit into the nodes' memory and disks is refused. The exit code is 8 if partitions
+/// have yet to move.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode replicas\n  kvnode replicas 5\n  kvnode replicas 3 --yes")]
 pub(crate) struct Replicas {
@@ -34,8 +35,8 @@ pub(crate) struct Replicas {
 
 /// Show or change the rule that chooses the nodes of each key.
 ///
-/// Nearly all replicas move, a few at a time. The ring keeps serving, and continues if this command is interrupted. A ring that is
-/// too full is refused. The exit code is 8 if partitions have yet to move.
+/// Nearly all replicas move, a few at a time. The ring keeps serving, and continues if this command is
+/// interrupted. A ring that is too full is refused. The exit code is 8 if partitions have yet to move.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode placement\n  kvnode placement successors")]
 pub(crate) struct Placement {

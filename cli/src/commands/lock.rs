@@ -50,14 +50,15 @@ pub(crate) struct Lock {
     command: Vec<OsString>,
 }
 
-/// When to send SIGTERM and SIGKILL if the lease is not renewed. The last tenth of the TTL is a margin for scheduling delays
-/// and clock drift.
+/// When to send SIGTERM and SIGKILL if the lease is not renewed. The last tenth of the TTL is a margin for
+/// scheduling delays and clock drift.
 fn stop_times(expires_at: Instant, ttl: Duration) -> (Instant, Instant) {
     let kill = expires_at - ttl / 10;
     (kill - GRACE.min(ttl / 5), kill)
 }
 
-/// Waits for a stop signal if this is PID 1, which the kernel does not terminate by default. Otherwise it waits forever.
+/// Waits for a stop signal if this is PID 1, which the kernel does not terminate by default. Otherwise it
+/// waits forever.
 async fn stopped_as_init() -> Exit {
     match (std::process::id() == 1).then(StopSignals::new) {
         Some(Ok(mut signals)) => Exit::Command(signals.next().await.exit_code()),
@@ -73,7 +74,8 @@ enum Loss {
 }
 
 impl Lock {
-    /// An unanswered request leaves no doubt here: the command has not run, and a place in the queue expires with its lease.
+    /// An unanswered request leaves no doubt here: the command has not run, and a place in the queue expires
+    /// with its lease.
     fn not_acquired(&self, report: Diagnostic) -> Diagnostic {
         if report.code == errors::KEY_LOCKED {
             // That code shares its exit code with a lost lock, whose command may have run in part.
@@ -87,7 +89,8 @@ impl Lock {
         Diagnostic { code: errors::NO_RESPONSE, message, fix: errors::UNAVAILABLE_FIX.to_owned(), ..report }
     }
 
-    /// Who wants the lock: "ann@web-1, pid 4711: backup.sh". The command's arguments may hold secrets, and are left out.
+    /// Who wants the lock: "ann@web-1, pid 4711: backup.sh". The command's arguments may hold secrets, and
+    /// are left out.
     fn owner(&self, env: &BTreeMap<String, String>) -> String {
         let variable = |name| env_value(env, name).map(str::to_owned);
         let user = variable("USER").unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));

@@ -42,7 +42,8 @@ fn is_settled(status: &StatusResponse) -> bool {
     status.fully_replicated && health::outage(status).is_none()
 }
 
-/// The status once the ring has settled, or after `wait`. An earlier one would advise a repair of what the ring repairs by itself.
+/// The status once the ring has settled, or after `wait`. An earlier one would advise a repair of what the
+/// ring repairs by itself.
 async fn settled_status(client: &Client, wait: Duration) -> Option<StatusResponse> {
     let deadline = Instant::now() + wait;
     loop {

@@ -54,13 +54,16 @@ pub(crate) struct Register {
         "name", "address", "tags", "meta", "health", "interval", "failure_threshold", "success_threshold", "command",
     ])]
     docker: bool,
-    /// The engine, as unix://PATH or tcp://HOST:PORT [env: DOCKER_HOST] [default: unix:///var/run/docker.sock]
+    /// The engine, as unix://PATH or tcp://HOST:PORT [env: DOCKER_HOST]
+    /// [default: unix:///var/run/docker.sock]
     #[arg(long, value_name = "URL", requires = "docker", conflicts_with = "name", value_parser = Engine::parse)]
     docker_host: Option<Engine>,
-    /// The network whose address is registered, for containers without the label kvnode.network [default: the overlay network]
+    /// The network whose address is registered, for containers without the label kvnode.network
+    /// [default: the overlay network]
     #[arg(long, value_name = "NAME", requires = "docker", conflicts_with = "name")]
     network: Option<String>,
-    /// The address at which other hosts reach the published ports of containers [default: the one that routes to a node on another host]
+    /// The address at which other hosts reach the published ports of containers
+    /// [default: the one that routes to a node on another host]
     #[arg(long, value_name = "ADDR", requires = "docker", conflicts_with = "name")]
     advertise: Option<IpAddr>,
     /// A tag, by which clients select instances as TAG.NAME.service.kvnode; may be repeated
@@ -69,11 +72,13 @@ pub(crate) struct Register {
     /// A named value for clients, such as version=2.1; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_meta)]
     meta: Vec<(String, String)>,
-    /// A health check, which may be repeated: http:// or https:// must answer 2xx, tcp://HOST:PORT must accept a connection, and
-    /// grpc://HOST:PORT[/SERVICE] or grpcs:// must report SERVING; TLS is verified against --ca-file
+    /// A health check, which may be repeated: http:// or https:// must answer 2xx, tcp://HOST:PORT must
+    /// accept a connection, and grpc://HOST:PORT[/SERVICE] or grpcs:// must report SERVING; TLS is verified
+    /// against --ca-file
     #[arg(long, value_name = "URL", value_parser = HealthCheck::parse)]
     health: Vec<HealthCheck>,
-    /// Keep a failing instance listed as critical in 'kvnode services --all', the dashboard and Consul's API, but not in DNS
+    /// Keep a failing instance listed as critical in 'kvnode services --all', the dashboard and Consul's API,
+    /// but not in DNS
     #[arg(long)]
     keep_failing: bool,
     /// The pause between two checks, and the timeout of each

@@ -166,7 +166,8 @@ impl TxnCommand {
         lock.into_iter().map(Ok).chain(leases).collect()
     }
 
-    /// Refuses a merge patch that would destroy a stored value. Only the first write of a key meets that value.
+    /// Refuses a merge patch that would destroy a stored value. Only the first write of a key meets that
+    /// value.
     async fn check_merges(&self, kv: &Client, written: &[ParsedOperation]) -> Result<(), Diagnostic> {
         let mut changed = BTreeSet::new();
         for parsed in written {
@@ -217,7 +218,8 @@ impl TxnCommand {
         let answers = loop {
             match self.commit(&kv, &written, &guards).await {
                 Ok(answers) => break answers,
-                // The transaction was not applied. The stored value may be bytes from a file, so retry as bytes.
+                // The transaction was not applied. The stored value may be bytes from a file, so retry as
+                // bytes.
                 Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.switch_to_bytes()) => {}
                 Err(e) => return Err(with_type_hint(diagnose(e.clone()), &e, None)),
             }

@@ -35,7 +35,8 @@ const TIMEOUT: Duration = Duration::from_mins(2);
     Examples:\n  kvnode undo 4711 --collection jobs\n  kvnode undo 4711,4715 --collection jobs --dry-run\n  \
     kvnode undo 4711..4800 --collection jobs --prefix mail/")]
 pub(crate) struct Undo {
-    /// The revisions, as 'kvnode history' shows them. 7..12 is a range with both ends, and 7.. ends at the latest
+    /// The revisions, as 'kvnode history' shows them. 7..12 is a range with both ends, and 7.. ends at the
+    /// latest
     #[arg(required = true, value_name = "REVISION", value_delimiter = ',', value_parser = parse_range)]
     revisions: Vec<RangeInclusive<u64>>,
     /// The collection in which the change was made

@@ -22,9 +22,10 @@ const ELECTION_WAIT: Duration = Duration::from_secs(5);
 
 /// Compare all replicas and check all data directories now, and repair what differs.
 ///
-/// The ring makes the same checks in the background. A replica that differs from a majority is replaced by a copy from
-/// that majority, in which a recent copy and its source count once. Without a majority, nothing is discarded until you
-/// choose a replica. The exit code is 8 if a replica differed, a data directory was damaged, or either could not be checked.
+/// The ring makes the same checks in the background. A replica that differs from a majority is replaced by a
+/// copy from that majority, in which a recent copy and its source count once. Without a majority, nothing is
+/// discarded until you choose a replica. The exit code is 8 if a replica differed, a data directory was
+/// damaged, or either could not be checked.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode verify\n  kvnode verify --differences\n  \
     kvnode verify --keep n-5c1f0e8a7b3d2946 --partition 17")]

@@ -85,7 +85,8 @@ fn has_any_code(error: &Error, codes: &[&errors::Code]) -> bool {
     error.detail().is_some_and(|detail| codes.iter().any(|entry| entry.code == detail.code))
 }
 
-/// Returns after a pause if a watch can go on after this error. `resume` says how to continue one that cannot.
+/// Returns after a pause if a watch can go on after this error. `resume` says how to continue one that
+/// cannot.
 async fn recover(error: Error, resume: &str) -> Result<(), Diagnostic> {
     if has_any_code(&error, &UNANSWERED) {
         let (message, fix) = (
@@ -221,7 +222,8 @@ impl Watch {
                 keys_json(&[], false, Some(watch.position()), watch.partitions_unreachable())
             })?;
         }
-        // The position moves with the writes to any keys. It is printed only if it spares a reader some events.
+        // The position moves with the writes to any keys. It is printed only if it spares a reader some
+        // events.
         let (mut unreachable, mut needs_position) = (0, true);
         // Without a position after the last event, the next run of a script would repeat that event.
         let mut owes_position = false;

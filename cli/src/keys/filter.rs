@@ -45,7 +45,8 @@ fn text_warning(name: &str, text: &str) -> Option<String> {
 }
 
 impl FilterFlags {
-    /// The filter, if there is one. It prints warnings about it, except that with JSON stderr may have nothing but an error.
+    /// The filter, if there is one. It prints warnings about it, except that with JSON stderr may have
+    /// nothing but an error.
     pub(crate) fn filter(&self, format: Format) -> Result<Option<Filter>, Diagnostic> {
         let Some(mut filter) = self.expression.as_deref().map(Filter::new) else { return Ok(None) };
         let mut warnings = Vec::new();

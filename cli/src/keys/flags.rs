@@ -53,7 +53,8 @@ pub(crate) struct ScanFlags {
 }
 
 impl ScanFlags {
-    /// The first flag that is set and selects or reads keys, so that it cannot apply to a list of collections.
+    /// The first flag that is set and selects or reads keys, so that it cannot apply to a list of
+    /// collections.
     pub(crate) fn first_for_keys(&self) -> Option<&'static str> {
         let flags = [
             (self.stale.is_set(), "a stale read"),

@@ -18,7 +18,8 @@ pub(crate) fn value_line(value: Option<&Value>) -> String {
     }
 }
 
-/// Formats a key on one line, so that a script can pass it to another command. Only control characters prevent that.
+/// Formats a key on one line, so that a script can pass it to another command. Only control characters
+/// prevent that.
 pub(crate) fn key_line(key: &str) -> String {
     if key.contains(char::is_control) { key.escape_debug().to_string() } else { key.to_owned() }
 }

@@ -15,7 +15,8 @@ impl ClientOptions {
         Ok(())
     }
 
-    /// The identities of `age` that decrypt backups. The first also encrypts. Without a secret, there are none.
+    /// The identities of `age` that decrypt backups. The first also encrypts. Without a secret, there are
+    /// none.
     pub(crate) fn backup_keys(&self) -> Vec<String> {
         self.secrets.as_ref().map(|secrets| secrets.current().backup_keys()).unwrap_or_default()
     }
@@ -34,7 +35,8 @@ impl ClientOptions {
             .map_or_else(|| self.credential_authorities(), |secrets| secrets.latest().authorities())
     }
 
-    /// A builder that uses the secret, if there is one. A credential takes precedence, since it may be for another ring.
+    /// A builder that uses the secret, if there is one. A credential takes precedence, since it may be for
+    /// another ring.
     pub(super) fn client_with_secret(&self, endpoints: Vec<String>) -> Builder {
         let has_plain_text = endpoints.iter().any(|endpoint| endpoint.starts_with("http://"));
         let builder = Client::builder(endpoints);
@@ -52,7 +54,8 @@ impl ClientOptions {
         builder.default_token(move || secrets.latest().in_use().root_token().to_owned())
     }
 
-    /// A builder that trusts the ring as this command does, but has no token, and no certificate other than that of `files`.
+    /// A builder that trusts the ring as this command does, but has no token, and no certificate other than
+    /// that of `files`.
     pub(crate) fn client_without_login(&self, files: Files) -> Builder {
         let (builder, this) = (Client::builder(self.endpoints()), self.clone());
         if files.ca.is_none() && self.ring_authorities().is_empty() {

@@ -37,7 +37,8 @@ impl Place<'_> {
     }
 }
 
-/// The marks that a reader has seen. They are counted, because a file may be sorted, or consist of several exports.
+/// The marks that a reader has seen. They are counted, because a file may be sorted, or consist of several
+/// exports.
 #[derive(Debug, Default)]
 pub(crate) struct Bounds {
     pub(super) starts: u64,

@@ -25,7 +25,8 @@ const STRING_BYTES_MAX: usize = 24 << 20;
 /// The last line of a table that was copied from Markdown. Its first line counts as a title.
 const FENCE: &str = "```";
 
-/// Whether text can be in a cell as it is. Editors change carriage returns, and terminals obey control characters.
+/// Whether text can be in a cell as it is. Editors change carriage returns, and terminals obey control
+/// characters.
 fn is_plain(text: &str) -> bool {
     !text.contains(|c: char| c.is_control() && c != '\n' && c != '\t')
 }
@@ -119,7 +120,8 @@ fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> 
     })
 }
 
-/// Refuses a row of an export that another program has opened in the wrong encoding and saved. The quotes show that it was saved.
+/// Refuses a row of an export that another program has opened in the wrong encoding and saved. The quotes
+/// show that it was saved.
 fn check_encoding(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<(), ReadError> {
     let [key, _, is_type_quoted, _, _, key_base64, _] =
         cells.map(|cell| cell.is_some_and(|cell| cell.is_quoted));

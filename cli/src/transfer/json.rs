@@ -291,7 +291,8 @@ impl Parser {
     }
 }
 
-/// The text up to the bracket that closes the next one. It ends early where it cannot be JSON, and the JSON parser says why.
+/// The text up to the bracket that closes the next one. It ends early where it cannot be JSON, and the JSON
+/// parser says why.
 fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
     let line = text.line();
     let mut object = String::new();

@@ -21,7 +21,8 @@ pub(crate) struct Record {
     pub(crate) value: Value,
     /// The time until the key expires.
     pub(crate) ttl: Option<Duration>,
-    /// In a file, the Unix time in milliseconds at which it expires. `ttl` is then what was left when the file was written.
+    /// In a file, the Unix time in milliseconds at which it expires. `ttl` is then what was left when the
+    /// file was written.
     pub(crate) expires_at_ms: Option<u64>,
     /// The flags of a record of Consul.
     pub(crate) flags: Option<u64>,
@@ -87,7 +88,8 @@ pub(super) fn ttl_from_ms(ms: u64) -> Result<Duration, String> {
     }
 }
 
-/// Parses `expires_at`. Data frames convert a column with that name to dates, and save them as Unix times in milliseconds.
+/// Parses `expires_at`. Data frames convert a column with that name to dates, and save them as Unix times in
+/// milliseconds.
 pub(super) fn parse_expiry(text: &str) -> Result<u64, String> {
     /// The years from 2001 to 2286. A time in another unit is far outside them.
     const UNIX_MS: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;

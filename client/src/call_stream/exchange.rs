@@ -180,7 +180,8 @@ impl Responses {
     }
 }
 
-/// Adds the results of a message to `answers`, or to the `parts` that have arrived. Returns the count of taken calls, if it has that.
+/// Adds the results of a message to `answers`, or to the `parts` that have arrived. Returns the count of
+/// taken calls, if it has that.
 fn read_answers(
     message: &Bytes,
     parts: &mut BTreeMap<u64, Vec<u8>>,

@@ -18,8 +18,8 @@ use tonic::Status;
 const UNSENT_MESSAGES_MAX: usize = 64;
 /// By default, nginx resets a request whose body exceeds 1 MiB, even if that is a stream.
 const PROXIED_BYTES_MAX: usize = 1_000_000;
-/// A stream takes no more calls if it has owed a response for this long. A load balancer leaves it at a silent
-/// node, and passes the health checks to the other nodes.
+/// A stream takes no more calls if it has owed a response for this long. A load balancer leaves it at a
+/// silent node, and passes the health checks to the other nodes.
 const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 /// The room that a new message has.
 const FIRST_BYTES: usize = 1 << 10;
@@ -42,7 +42,8 @@ pub(super) enum Refusal {
     Closed,
 }
 
-/// The status of a call that may have been applied. It has neither details nor a source, which could claim otherwise.
+/// The status of a call that may have been applied. It has neither details nor a source, which could claim
+/// otherwise.
 pub(super) fn unanswered(cause: &str) -> Answer {
     Answer::Failed(Box::new(Status::unknown(format!(
         "the stream has ended without the call's result: {cause}"
@@ -178,7 +179,8 @@ impl Queue {
         })
     }
 
-    /// Ready if there is something to send, or nothing more will come. It then says whether further calls are likely to follow.
+    /// Ready if there is something to send, or nothing more will come. It then says whether further calls are
+    /// likely to follow.
     pub(super) fn poll_ready(&self, context: &Context<'_>) -> Poll<bool> {
         let state = &mut *self.state.lock();
         let is_ready = if state.unsent.is_empty() { state.is_closed } else { state.phase == Phase::Open };

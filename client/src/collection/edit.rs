@@ -91,7 +91,8 @@ impl Edit {
         self.and(Kind::Put(v1::PutItem { key, value, lease, ..Default::default() }))
     }
 
-    /// Writes a key that is deleted after `ttl` (at least one second). The puts of an edit with the same TTL share a new lease.
+    /// Writes a key that is deleted after `ttl` (at least one second). The puts of an edit with the same TTL
+    /// share a new lease.
     pub fn put_for(mut self, key: &str, value: &Value, ttl: Duration) -> Edit {
         let put = Some(v1::PutItem {
             key: key.to_owned(),
@@ -113,12 +114,14 @@ impl Edit {
         self.update(key, kind(value_for_request(patch.value())))
     }
 
-    /// Adds an integer or a double to a number; a missing key counts as zero. A later [`Edit::read`] gives the sum.
+    /// Adds an integer or a double to a number; a missing key counts as zero. A later [`Edit::read`] gives
+    /// the sum.
     pub fn add_on_number(self, key: &str, by: &Value) -> Edit {
         self.update(key, Update::Add(value_for_request(by)))
     }
 
-    /// Prepends `add` to a list, then removes the first occurrence of each of `remove`; a missing key counts as the empty list.
+    /// Prepends `add` to a list, then removes the first occurrence of each of `remove`; a missing key counts
+    /// as the empty list.
     pub fn add_del_on_list(self, key: &str, add: &[Value], remove: &[Value]) -> Edit {
         let [add, remove] = [add, remove].map(|values| values.iter().map(value_for_request).collect());
         self.update(key, Update::List(v1::ListChange { add, remove }))

@@ -48,8 +48,8 @@ impl UndoOptions {
 }
 
 impl Collection {
-    /// Returns the retained versions of a key. To paginate, pass the `changed` of the last version as `before`. A page has at
-    /// most `limit` versions, where 0 means 1000.
+    /// Returns the retained versions of a key. To paginate, pass the `changed` of the last version as
+    /// `before`. A page has at most `limit` versions, where 0 means 1000.
     pub async fn history(&self, key: &str, before: Option<u64>, limit: u32) -> Result<History, Error> {
         let (collection, key, before) = (self.name.to_string(), key.to_owned(), before.unwrap_or(0));
         let request = &v1::KeyHistoryRequest { collection, key, before, limit };
@@ -58,9 +58,10 @@ impl Collection {
         Ok(History { versions: Item::all(versions, &node.address)?, is_more, compacted })
     }
 
-    /// Puts back what a revision replaced, in one new revision. Fails with [`Error::Conflict`] if any of those keys has changed
-    /// since. Locks, sessions and the keys of ended leases are left as they are. An undo that exceeds the size of one edit takes
-    /// several revisions. A revision whose transaction also wrote plain keys is refused, see [`UndoOptions::partial`].
+    /// Puts back what a revision replaced, in one new revision. Fails with [`Error::Conflict`] if any of
+    /// those keys has changed since. Locks, sessions and the keys of ended leases are left as they are. An
+    /// undo that exceeds the size of one edit takes several revisions. A revision whose transaction also
+    /// wrote plain keys is refused, see [`UndoOptions::partial`].
     pub async fn undo(&self, revision: u64) -> Result<v1::UndoResponse, Error> {
         self.undo_with(revision, UndoOptions::default()).await
     }
@@ -75,8 +76,9 @@ impl Collection {
         self.send_undo(v1::UndoRequest { revision, ..Default::default() }, options).await
     }
 
-    /// Undoes what the revisions in these ranges did to the keys with a prefix, as one change. Each key gets the value that it
-    /// had before the first of them that changed it. It counts as changed if any other revision has changed it after that.
+    /// Undoes what the revisions in these ranges did to the keys with a prefix, as one change. Each key gets
+    /// the value that it had before the first of them that changed it. It counts as changed if any other
+    /// revision has changed it after that.
     pub async fn undo_ranges(
         &self,
         ranges: &[RangeInclusive<u64>],

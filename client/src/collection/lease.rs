@@ -76,13 +76,14 @@ impl Lease {
         self.ttl
     }
 
-    /// The earliest time at which the ring can expire it. Work that relies on the lease must have stopped by then.
+    /// The earliest time at which the ring can expire it. Work that relies on the lease must have stopped by
+    /// then.
     pub fn expires_at(&self) -> Instant {
         self.state.borrow().expires_at
     }
 
-    /// Waits until a renewal has moved [`Lease::expires_at`] beyond `time`, and returns the new value. It waits forever if
-    /// the lease is lost first.
+    /// Waits until a renewal has moved [`Lease::expires_at`] beyond `time`, and returns the new value. It
+    /// waits forever if the lease is lost first.
     pub async fn renewed_past(&self, time: Instant) -> Instant {
         // It cannot fail, because `self` holds a sender.
         let _ = self.state.subscribe().wait_for(|state| state.expires_at > time).await;

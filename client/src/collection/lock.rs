@@ -103,13 +103,14 @@ impl Lock {
         self.0.revision
     }
 
-    /// Waits until the lock is lost: its key was deleted, or its lease has ended or could not be renewed in time. The next
-    /// holder may be running by then; to stop earlier, follow [`Lease::expires_at`].
+    /// Waits until the lock is lost: its key was deleted, or its lease has ended or could not be renewed in
+    /// time. The next holder may be running by then; to stop earlier, follow [`Lease::expires_at`].
     pub async fn lost(&self) {
         self.0.lost().await;
     }
 
-    /// The holder's key in the lock's queue. With the token, it names the lock to another process; see [`crate::Guard::lock`].
+    /// The holder's key in the lock's queue. With the token, it names the lock to another process; see
+    /// [`crate::Guard::lock`].
     pub fn key(&self) -> &str {
         &self.0.key
     }
@@ -167,21 +168,22 @@ impl Leadership {
 }
 
 impl Collection {
-    /// Waits for a lock and acquires it. The lock is lost if this process cannot renew it for `ttl` (at least one
-    /// second). Dropping the future leaves the queue.
+    /// Waits for a lock and acquires it. The lock is lost if this process cannot renew it for `ttl` (at least
+    /// one second). Dropping the future leaves the queue.
     ///
     /// Every older key under `NAME/` blocks the lock, as in etcd, so store no data there.
     pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
         self.lock_as(name, "", ttl).await
     }
 
-    /// Like [`Collection::lock`], and records who wants the lock. `kvnode locks` and the dashboard show `holder`.
+    /// Like [`Collection::lock`], and records who wants the lock. `kvnode locks` and the dashboard show
+    /// `holder`.
     pub async fn lock_as(&self, name: &str, holder: &str, ttl: Duration) -> Result<Lock, Error> {
         self.lock_within(name, holder, ttl, Duration::MAX, &|_| ()).await
     }
 
-    /// Like [`Collection::lock_as`], but leaves the queue after `wait` with [`Error::Conflict`]. A free lock is acquired even
-    /// if `wait` is zero. `on_wait` is called once if the caller has to wait.
+    /// Like [`Collection::lock_as`], but leaves the queue after `wait` with [`Error::Conflict`]. A free lock
+    /// is acquired even if `wait` is zero. `on_wait` is called once if the caller has to wait.
     pub async fn lock_within(
         &self,
         name: &str,
@@ -226,7 +228,8 @@ impl Collection {
         Ok(QueueEntry { lease, key, revision })
     }
 
-    /// Waits until `key` is deleted after `revision`, or until the watch can no longer tell. The caller reads it again.
+    /// Waits until `key` is deleted after `revision`, or until the watch can no longer tell. The caller reads
+    /// it again.
     async fn await_deletion(&self, key: &str, revision: u64) -> Result<(), Error> {
         let deleted = async {
             let mut watch = self.watch(Span::key(key), Some(revision + 1)).await?;
@@ -246,8 +249,8 @@ impl Collection {
     }
 }
 
-/// Waits until `place` is first in the queue, or returns what still blocks it after `wait`. Outages are tolerated until then,
-/// for as long as the lease lasts.
+/// Waits until `place` is first in the queue, or returns what still blocks it after `wait`. Outages are
+/// tolerated until then, for as long as the lease lasts.
 async fn wait_until_first(
     name: &str,
     place: &QueueEntry,

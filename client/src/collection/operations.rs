@@ -10,7 +10,8 @@ use proto::v1;
 use std::time::Duration;
 
 impl Collection {
-    /// Like [`Collection::add_on_number`], but a key without a lease gets one that ends after `ttl` (at least one second).
+    /// Like [`Collection::add_on_number`], but a key without a lease gets one that ends after `ttl` (at least
+    /// one second).
     pub async fn add_on_number_for(
         &self,
         key: &str,
@@ -35,7 +36,8 @@ impl Collection {
         self.execute(request, 1, effect).await?.0.pop().expect("each operation has a result")
     }
 
-    /// Calls `Execute` for this collection. Returns its `results`, of which there must be so many, and the rest of the response.
+    /// Calls `Execute` for this collection. Returns its `results`, of which there must be so many, and the
+    /// rest of the response.
     pub(crate) async fn execute(
         &self,
         request: v1::ExecuteRequest,

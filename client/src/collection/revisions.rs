@@ -39,7 +39,8 @@ pub struct Revisions {
     pub revisions: Vec<RevisionSummary>,
     /// Whether older ones follow.
     pub is_more: bool,
-    /// If the listing has ended because older revisions are compacted, the revision at which the history starts. Otherwise 0.
+    /// If the listing has ended because older revisions are compacted, the revision at which the history
+    /// starts. Otherwise 0.
     pub compacted: u64,
 }
 
@@ -62,8 +63,8 @@ fn history_start(e: &Error) -> Option<u64> {
 }
 
 impl Collection {
-    /// Lists the latest revisions that have changed keys with a prefix, up to `limit` of them. To paginate, pass the last one
-    /// as `before`.
+    /// Lists the latest revisions that have changed keys with a prefix, up to `limit` of them. To paginate,
+    /// pass the last one as `before`.
     pub async fn revisions(
         &self,
         prefix: &str,
@@ -85,7 +86,8 @@ impl Collection {
         if found.is_more || found.compacted <= 2 {
             found.compacted = 0;
         } else {
-            // The revisions before those of this ring count as compacted too. A watch from the start tells whether any is lost.
+            // The revisions before those of this ring count as compacted too. A watch from the start tells
+            // whether any is lost.
             let from_start = Watch::new(self.clone(), Span::prefix(prefix), 2);
             if read_window(from_start, found.compacted - 1, prefix, 0).await.is_ok() {
                 found.compacted = 0;
@@ -140,8 +142,8 @@ impl Collection {
     ) -> Result<Revisions, Error> {
         let wanted = limit.saturating_add(1);
         let first_key = |span| self.range(Range::of(span).keys_only().limit(1));
-        // A watch of all keys learns from its next event that a window has ended. Any other may have to wait for a progress
-        // notification, and so reads only one window.
+        // A watch of all keys learns from its next event that a window has ended. Any other may have to wait
+        // for a progress notification, and so reads only one window.
         let (span, now, mut width) = match first_key(Span::all()).await {
             Err(e) if e.detail().is_some_and(|d| d.status == Code::PermissionDenied) => {
                 (Span::prefix(prefix), first_key(Span::prefix(prefix)).await?.revision, u64::MAX)

@@ -77,7 +77,8 @@ impl Watch {
         }
     }
 
-    /// The first revision that has not been delivered yet. A new watch from there continues this one, in the same ring.
+    /// The first revision that has not been delivered yet. A new watch from there continues this one, in the
+    /// same ring.
     pub fn position(&self) -> u64 {
         self.next
     }
@@ -121,13 +122,15 @@ impl Watch {
         Ok(())
     }
 
-    /// Waits for the next revision that changes something. It is cancel safe: dropping the future loses nothing.
+    /// Waits for the next revision that changes something. It is cancel safe: dropping the future loses
+    /// nothing.
     ///
     /// # Errors
     ///
-    /// [`Error::Rejected`] with the code `KV-COL-001` if the watch cannot continue, because revisions that it has not delivered
-    /// were compacted or because the ring was recreated. Discard what you have, read the keys again, and watch from there.
-    /// After [`Error::Unavailable`], [`Error::Unknown`] and [`Error::CannotConnect`], the next call resumes the watch.
+    /// [`Error::Rejected`] with the code `KV-COL-001` if the watch cannot continue, because revisions that it
+    /// has not delivered were compacted or because the ring was recreated. Discard what you have, read the
+    /// keys again, and watch from there. After [`Error::Unavailable`], [`Error::Unknown`] and
+    /// [`Error::CannotConnect`], the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Revision, Error> {
         loop {
             if let Some(revision) = self.next_up_to(u64::MAX).await? {

@@ -27,7 +27,8 @@ impl Client {
         self.0.config.ring.get()
     }
 
-    /// The ring of each node that answers. The list is empty if a node of the pinned ring answers, with or without a quorum.
+    /// The ring of each node that answers. The list is empty if a node of the pinned ring answers, with or
+    /// without a quorum.
     #[doc(hidden)]
     pub async fn replacing_rings(&self) -> Vec<RingId> {
         let asked =

@@ -3,8 +3,8 @@
 use crate::{Filter, Item, ListedKey, Snapshot, Value, v1};
 use std::time::Duration;
 
-/// The keys to read. The default is all keys without their values, by linearizable reads. All options combine,
-/// except where one says otherwise.
+/// The keys to read. The default is all keys without their values, by linearizable reads. All options
+/// combine, except where one says otherwise.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Listing<'a> {
@@ -27,19 +27,20 @@ pub struct Listing<'a> {
     pub revision: u64,
     /// The snapshot in which the keys are read.
     pub snapshot: Option<&'a Snapshot>,
-    /// Whether any replica may answer, as in [`Client::get_stale`](crate::Client::get_stale). It has no effect in a
-    /// snapshot, whose reads need no quorum.
+    /// Whether any replica may answer, as in [`Client::get_stale`](crate::Client::get_stale). It has no
+    /// effect in a snapshot, whose reads need no quorum.
     pub is_stale: bool,
     /// The highest age of a stale read.
     pub age_max: Option<Duration>,
-    /// The field by which the documents are ordered, unless it is empty. An index must have it as its last field,
-    /// and the filter must fix that index's earlier ones with `==`. It excludes `after`, `before` and a delimiter.
+    /// The field by which the documents are ordered, unless it is empty. An index must have it as its last
+    /// field, and the filter must fix that index's earlier ones with `==`. It excludes `after`, `before` and
+    /// a delimiter.
     pub order_by: &'a str,
     /// Whether the order is descending.
     pub is_reversed: bool,
-    /// Whether a listing of plain keys leaves out the partitions that cannot be read, instead of failing. Check
-    /// [`Pages::missing_partitions`](super::Pages::missing_partitions) afterwards. It has no effect in a collection or
-    /// a snapshot, which are read as a whole or not at all.
+    /// Whether a listing of plain keys leaves out the partitions that cannot be read, instead of failing.
+    /// Check [`Pages::missing_partitions`](super::Pages::missing_partitions) afterwards. It has no effect in
+    /// a collection or a snapshot, which are read as a whole or not at all.
     pub is_partial: bool,
 }
 

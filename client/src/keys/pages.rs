@@ -51,7 +51,8 @@ pub struct Pages<'a> {
     /// The token of the next page.
     token: Vec<u8>,
     keys_left: u64,
-    /// With a delimiter, the folders of the page that [`Pages::next`] has returned last, in the requested order.
+    /// With a delimiter, the folders of the page that [`Pages::next`] has returned last, in the requested
+    /// order.
     pub folders: Vec<String>,
     /// The sum of the plans of the pages so far.
     pub plan: FindPlan,
@@ -61,16 +62,19 @@ pub struct Pages<'a> {
     pub is_more: bool,
     /// The age of the oldest replica that a stale read has used, if it is known.
     pub age: Option<Duration>,
-    /// In a stale or partial read of plain keys, the number of partitions that could not be read. Their keys are missing.
+    /// In a stale or partial read of plain keys, the number of partitions that could not be read. Their keys
+    /// are missing.
     pub partitions_missing: u32,
     /// The numbers of those partitions.
     pub missing_partitions: BTreeSet<u32>,
-    /// In a partial read, the keys that are left out because a transaction has locked them, and its outcome could not be learned.
+    /// In a partial read, the keys that are left out because a transaction has locked them, and its outcome
+    /// could not be learned.
     pub undecided_keys: BTreeSet<String>,
 }
 
 impl Keys {
-    /// Lists keys in byte order. A collection is read at one revision, and plain keys at one instant only in a snapshot.
+    /// Lists keys in byte order. A collection is read at one revision, and plain keys at one instant only in
+    /// a snapshot.
     ///
     /// A stale listing of plain keys without a limit on the age is partial too.
     pub fn pages<'a>(&self, mut listing: Listing<'a>) -> Pages<'a> {
@@ -97,8 +101,8 @@ impl Keys {
 
     /// Reads one page: the first, or the one with this token.
     ///
-    /// The listing's limit is that of the page. It counts keys and folders, is at most 10,000, and by default 1000. A page is
-    /// shorter only if it is the last, has reached about 1 MiB or has taken a second.
+    /// The listing's limit is that of the page. It counts keys and folders, is at most 10,000, and by
+    /// default 1000. A page is shorter only if it is the last, has reached about 1 MiB or has taken a second.
     ///
     /// ```no_run
     /// use client::{Client, Listing};
@@ -121,8 +125,8 @@ impl Keys {
         Ok(ListedPage { keys, folders, next_token, revision, plan, age, missing_partitions, undecided_keys })
     }
 
-    /// Counts the keys and folders of a listing, whatever its limit. The count is never partial, because it could not
-    /// say what it lacks; [`Pages::count`] can.
+    /// Counts the keys and folders of a listing, whatever its limit. The count is never partial, because it
+    /// could not say what it lacks; [`Pages::count`] can.
     ///
     /// A collection is counted at one revision, and plain keys at one instant only in a snapshot.
     pub async fn count(&self, listing: Listing<'_>) -> Result<u64, Error> {
@@ -196,7 +200,8 @@ impl Pages<'_> {
         Ok(Some(parts))
     }
 
-    /// The next keys, which may be none, or `None` at the end. After an error, the next call tries the same page again.
+    /// The next keys, which may be none, or `None` at the end. After an error, the next call tries the same
+    /// page again.
     pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, Error> {
         if !self.is_more || self.keys_left == 0 {
             return Ok(None);
@@ -205,8 +210,8 @@ impl Pages<'_> {
         self.read_keys(self.keys_left.min(page_keys)).await.map(Some)
     }
 
-    /// Counts the keys and folders that [`Pages::next`] has not returned, whatever the limit, and so ends the listing.
-    /// After an error, start again with a new one.
+    /// Counts the keys and folders that [`Pages::next`] has not returned, whatever the limit, and so ends the
+    /// listing. After an error, start again with a new one.
     pub async fn count(&mut self) -> Result<u64, Error> {
         let mut count = 0;
         while self.is_more {

@@ -9,7 +9,8 @@ const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// The default of `--replication-factor`, on which a key's partition depends.
 const USUAL_REPLICATION_FACTOR: u8 = 3;
-/// Limits on each revision of a collection's deletion that needs several. The last page of keys may exceed them.
+/// Limits on each revision of a collection's deletion that needs several. The last page of keys may exceed
+/// them.
 const PART_KEYS: usize = 50_000;
 const PART_KEY_BYTES: usize = 4 << 20;
 
@@ -19,15 +20,17 @@ const PART_KEY_BYTES: usize = 4 << 20;
 pub struct PrefixDeletion {
     /// The number of deleted keys.
     pub keys: u64,
-    /// In a collection, the revisions that have deleted them. [`Collection::undo_ranges`] brings the keys back.
+    /// In a collection, the revisions that have deleted them. [`Collection::undo_ranges`] brings the keys
+    /// back.
     pub revisions: Vec<u64>,
 }
 
 impl Keys {
-    /// Deletes the keys with a prefix, and adds their number to `deleted`, also if it stops halfway. An error is only about
-    /// the last request.
+    /// Deletes the keys with a prefix, and adds their number to `deleted`, also if it stops halfway. An error
+    /// is only about the last request.
     ///
-    /// A collection's keys are deleted in one revision if that is within the limits of an edit. That revision is returned.
+    /// A collection's keys are deleted in one revision if that is within the limits of an edit. That revision
+    /// is returned.
     pub async fn delete_prefix(&self, prefix: &str, deleted: &mut u64) -> Result<Option<u64>, Error> {
         let mut done = PrefixDeletion::default();
         let result = self.delete_prefix_with_revisions(prefix, &mut done).await;
@@ -71,7 +74,8 @@ async fn delete_items(
     };
     let (mut from, mut after) = (prefix.to_owned(), String::new());
     loop {
-        // Each part has a listing of its own, because the deletions may compact the revision of an earlier one.
+        // Each part has a listing of its own, because the deletions may compact the revision of an earlier
+        // one.
         let Some(last) =
             last_of_part(keys.pages(Listing { after: &after, ..Listing::prefix(prefix) })).await?
         else {
@@ -108,8 +112,8 @@ async fn last_of_part(mut pages: Pages<'_>) -> Result<Option<String>, Error> {
     Ok(last)
 }
 
-/// Orders keys by their partitions, whatever their number. With another replication factor, each partition's keys form a few runs
-/// instead of one, so the client need not know the ring.
+/// Orders keys by their partitions, whatever their number. With another replication factor, each partition's
+/// keys form a few runs instead of one, so the client need not know the ring.
 fn partition_order(key: &str) -> Option<Offset> {
     let (_, offset) = Space::new(USUAL_REPLICATION_FACTOR)?.locate(key.as_bytes());
     Some(offset)

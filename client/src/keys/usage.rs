@@ -49,8 +49,8 @@ impl Keys {
 }
 
 impl Pages<'_> {
-    /// Measures the keys that [`Pages::next`] has not returned, and so ends the listing. After an error, start
-    /// again with a new one.
+    /// Measures the keys that [`Pages::next`] has not returned, and so ends the listing. After an error,
+    /// start again with a new one.
     pub async fn usage(&mut self) -> Result<Usage, Error> {
         let mut usage = Usage::default();
         while let Some(parts) = self.next_usage().await? {

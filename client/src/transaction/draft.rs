@@ -47,7 +47,8 @@ impl<'a> Draft<'a> {
         if let Some(part) = &self.collection {
             return Decider { client: self.client, name: part.collection.name(), is_collection: true };
         }
-        // The deciding key is checked last. If that were the first written one, opposite transfers would deadlock.
+        // The deciding key is checked last. If that were the first written one, opposite transfers would
+        // deadlock.
         let keys = self.operations.iter().map(|o| (o.is_get(), o.key()));
         let name = keys.chain(self.log.and_then(Log::decider)).min().map_or(ANY_KEY, |(_, key)| key);
         Decider { client: self.client, name, is_collection: false }

@@ -7,7 +7,8 @@ use tonic::Code;
 /// An error, and what it ends.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The run has failed. After a conflict, no sending of its commit was or will be applied, so another run may follow.
+    /// The run has failed. After a conflict, no sending of its commit was or will be applied, so another run
+    /// may follow.
     Run(Error),
     /// The transaction has failed, whatever the error's code is.
     Transaction(Error),

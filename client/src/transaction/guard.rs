@@ -9,8 +9,8 @@ use proto::v1::guard::Kind;
 
 /// A lock or a lease that a transaction requires; see [`crate::Client::holding`].
 ///
-/// It is made from a reference to a [`Lock`], a [`Leadership`] or a [`Lease`], from a [`LeaseRef`], or from the ID of a lease in
-/// the transaction's collection. It does not keep the lock or lease alive.
+/// It is made from a reference to a [`Lock`], a [`Leadership`] or a [`Lease`], from a [`LeaseRef`], or from
+/// the ID of a lease in the transaction's collection. It does not keep the lock or lease alive.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Guard {
     /// A bare ID names none.

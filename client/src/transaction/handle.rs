@@ -12,13 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// A transaction in progress, passed to the closure of [`crate::Client::transaction`] or [`crate::Collection::transaction`].
+/// A transaction in progress, passed to the closure of [`crate::Client::transaction`] or
+/// [`crate::Collection::transaction`].
 ///
-/// Its operations see its own writes. Its reads may be mutually inconsistent. The closure's result or error is then dropped, and
-/// the closure runs again. A panic is not caught, so return an error for a state that should be impossible.
+/// Its operations see its own writes. Its reads may be mutually inconsistent. The closure's result or error
+/// is then dropped, and the closure runs again. A panic is not caught, so return an error for a state that
+/// should be impossible.
 ///
-/// Clones are handles to the same transaction. Its operations execute sequentially, and fail once the closure has returned.
-/// It keeps the values that it has read and written until then.
+/// Clones are handles to the same transaction. Its operations execute sequentially, and fail once the closure
+/// has returned. It keeps the values that it has read and written until then.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     run: Arc<Mutex<Option<Run>>>,
@@ -36,10 +38,12 @@ impl Transaction {
         self.run.lock().await.take().ok_or_else(has_ended)
     }
 
-    /// Returns a handle to the same transaction, whose keys are those of the collection `name`. A transaction can use plain
-    /// keys and one collection. An operation in a second collection fails, and so does the commit.
+    /// Returns a handle to the same transaction, whose keys are those of the collection `name`. A transaction
+    /// can use plain keys and one collection. An operation in a second collection fails, and so does the
+    /// commit.
     ///
-    /// The reads of the collection all have one revision. [`crate::Keys`] lists how its keys differ from plain keys.
+    /// The reads of the collection all have one revision. [`crate::Keys`] lists how its keys differ from
+    /// plain keys.
     pub fn collection(&self, name: &str) -> Transaction {
         Transaction { run: Arc::clone(&self.run), collection: Some(name.to_owned()) }
     }
@@ -61,8 +65,8 @@ impl Transaction {
         answers.into_iter().map(entry_of).collect()
     }
 
-    /// Writes `value` to `key` when the transaction commits. A small put takes no call of its own, so only the commit
-    /// reports a missing permission.
+    /// Writes `value` to `key` when the transaction commits. A small put takes no call of its own, so only
+    /// the commit reports a missing permission.
     pub async fn put(&self, key: &str, value: &Value) -> Result<(), Error> {
         let put = Operation::put(key, value, Condition::Always);
         self.one(put).await.map(drop)
@@ -85,8 +89,8 @@ impl Transaction {
         self.one(Operation::put(key, value, Condition::Always).keeping_ttl()).await.map(drop)
     }
 
-    /// Makes `key` expire `ttl` after the commit, or with `None` never. If the key does not exist, the transaction can no longer
-    /// commit.
+    /// Makes `key` expire `ttl` after the commit, or with `None` never. If the key does not exist, the
+    /// transaction can no longer commit.
     pub async fn set_ttl(&self, key: &str, ttl: Option<Duration>) -> Result<(), Error> {
         self.one(Operation::set_ttl(key, ttl, Condition::Always)).await.map(drop)
     }
@@ -106,10 +110,11 @@ impl Transaction {
         self.one(Operation::test_and_set(key, old, new)).await.map(drop)
     }
 
-    /// Adds `by` to the number at `key` when the transaction commits. A missing key counts as zero, and a TTL keeps running.
+    /// Adds `by` to the number at `key` when the transaction commits. A missing key counts as zero, and a TTL
+    /// keeps running.
     ///
-    /// It reads nothing, so other writes of the key cause no conflict unless the transaction also reads or lists it. The
-    /// commit fails if the value is no number.
+    /// It reads nothing, so other writes of the key cause no conflict unless the transaction also reads or
+    /// lists it. The commit fails if the value is no number.
     pub async fn incr(&self, key: &str, by: &Value) -> Result<(), Error> {
         let addition = Operation { collection: self.collection.clone(), ..Operation::add_on_number(key, by) };
         self.run.lock().await.as_mut().ok_or_else(has_ended)?.add(&addition)

@@ -17,8 +17,9 @@ use tokio::time::Instant;
 
 /// Runs transactions that commit only while locks and leases are held; see [`Client::holding`].
 ///
-/// The guards and the transaction's other keys must be in one collection, or else be plain keys. A lost lock is
-/// [`Error::Conflict`] with the code `KV-CON-002`, and a lost lease [`Error::NotFound`] with `KV-COL-003`. Neither is retried.
+/// The guards and the transaction's other keys must be in one collection, or else be plain keys. A lost lock
+/// is [`Error::Conflict`] with the code `KV-CON-002`, and a lost lease [`Error::NotFound`] with `KV-COL-003`.
+/// Neither is retried.
 #[derive(Clone, Debug)]
 pub struct Holding {
     client: Client,

@@ -108,7 +108,8 @@ impl CollectionPart {
         self.written.contains(key) || self.unsent.contains(key)
     }
 
-    /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected keys.
+    /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected
+    /// keys.
     async fn fetch(&mut self, mut keys: BTreeSet<String>, turn: &mut Turn) -> Result<(), Error> {
         if let Some(ExpectedItems { keys, prefixes, commit_bytes: Some(size_bytes), .. }) = &self.expected {
             let (keys, prefixes) = (keys.iter().cloned().collect(), prefixes.iter().cloned().collect());

@@ -31,7 +31,8 @@ pub(super) struct Log {
     encoded: Bytes,
     /// Its calls go to the leader of this key.
     first_key: OnceLock<String>,
-    /// The least key that it has read or written, with the written ones first. A node takes the same for the log's point.
+    /// The least key that it has read or written, with the written ones first. A node takes the same for the
+    /// log's point.
     decider: Option<(bool, String)>,
     /// When its first call was sent, and for how long after that it can stand for a point.
     point_lifetime: Option<(Instant, Duration)>,
@@ -157,7 +158,8 @@ impl Log {
         response.ranges.pop().ok_or_else(|| Error::malformed_response(&endpoint, "no result of a range"))
     }
 
-    /// Leaves only its reads and ranges. The log must have a range, because a node of 0.9 would keep the writes of any other.
+    /// Leaves only its reads and ranges. The log must have a range, because a node of 0.9 would keep the
+    /// writes of any other.
     pub(super) async fn forget_writes(&mut self) -> Result<(), Error> {
         let request = v1::ExecuteRequest { forgets_writes: true, ..self.request(&[]) };
         self.advance(&request).await.map(drop)
@@ -169,7 +171,8 @@ impl Log {
     }
 }
 
-/// Keeps the results of gets, except of those whose values did not fit in the response. They have to be requested again.
+/// Keeps the results of gets, except of those whose values did not fit in the response. They have to be
+/// requested again.
 pub(super) fn keep_reads(reads: &mut Reads, gets: &[Operation], answers: Answers) {
     for (index, (get, answer)) in gets.iter().zip(answers).enumerate() {
         if index == 0 || !answer.as_ref().is_err_and(|e| e.has_code(errors::TOO_MANY_OPERATIONS)) {

@@ -23,7 +23,8 @@ const UNSENT_KEY_BYTES_MAX: usize = 1024;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Prefetch {
     pub(super) keys: BTreeSet<String>,
-    /// Whether to read them from one state. A run that needs no other keys and commits no write then cannot conflict.
+    /// Whether to read them from one state. A run that needs no other keys and commits no write then cannot
+    /// conflict.
     pub(super) together: bool,
 }
 
@@ -118,7 +119,8 @@ impl PlainPart {
     async fn send_unsent(&mut self, writes: &[Operation]) -> Result<(), Error> {
         for part in writes.chunks(OPERATIONS_PER_CALL_MAX) {
             let answers = self.send(part).await?;
-            // A write that has failed stays, with the later ones of its key, so that the closure cannot commit without it.
+            // A write that has failed stays, with the later ones of its key, so that the closure cannot
+            // commit without it.
             let mut failed = BTreeSet::new();
             for (write, answer) in part.iter().zip(&answers) {
                 if answer.is_err() {
@@ -132,8 +134,8 @@ impl PlainPart {
         Ok(())
     }
 
-    /// Runs all operations of a transaction, and fails if one of them does. Its errors need no validation, because each follows
-    /// from the state of one key.
+    /// Runs all operations of a transaction, and fails if one of them does. Its errors need no validation,
+    /// because each follows from the state of one key.
     pub(super) async fn prepare(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         let mut answers = Vec::with_capacity(operations.len());
         for part in operations.chunks(OPERATIONS_PER_CALL_MAX) {
@@ -225,7 +227,8 @@ impl PlainPart {
         !self.has_listed && (self.used.len() <= 1 || self.used.is_subset(&self.consistent))
     }
 
-    /// Releases the keys that a retry has reserved, by committing its reads. Otherwise the reservations expire.
+    /// Releases the keys that a retry has reserved, by committing its reads. Otherwise the reservations
+    /// expire.
     pub(super) async fn release(&mut self) {
         if let Some(log) = self.reserving.take() {
             _ = log.validate().await;
@@ -237,7 +240,8 @@ impl PlainPart {
         self.reserving = None;
     }
 
-    /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no write.
+    /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no
+    /// write.
     pub(super) async fn validate(&mut self) -> Result<(), Error> {
         if self.has_listed {
             return self.log_of_reads().await?.validate().await;
@@ -255,7 +259,8 @@ impl PlainPart {
         self.replay(log).await
     }
 
-    /// Returns a log without writes. If that commits, its state explains every result that the closure has seen.
+    /// Returns a log without writes. If that commits, its state explains every result that the closure has
+    /// seen.
     pub(super) async fn log_of_reads(&mut self) -> Result<Log, Error> {
         if !self.has_writes() || self.has_listed {
             self.complete_log().await?;
@@ -271,7 +276,8 @@ impl PlainPart {
         Ok(log)
     }
 
-    /// The result of a write does not tell which version it has read, so the write is tried on the state of `log`.
+    /// The result of a write does not tell which version it has read, so the write is tried on the state of
+    /// `log`.
     async fn replay(&self, mut log: Log) -> Result<(), Error> {
         for (operations, answers) in &self.calls {
             let replayed = log.execute(operations).await?;
@@ -288,8 +294,8 @@ impl PlainPart {
     }
 }
 
-/// Whether the result of an operation is known without a call. A put that a node may find too large is sent, so that
-/// the closure can handle the refusal.
+/// Whether the result of an operation is known without a call. A put that a node may find too large is sent,
+/// so that the closure can handle the refusal.
 fn can_wait_for_commit(operation: &Operation) -> bool {
     let OperationKind::Put(put) = &operation.kind else { return false };
     operation.is_unconditional_put()

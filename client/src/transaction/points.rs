@@ -106,7 +106,8 @@ impl<'a> Decider<'a> {
         Ok(point.point)
     }
 
-    /// Reserves keys of the collection for a retry whose last commit had `size_bytes`, and waits for its turn.
+    /// Reserves keys of the collection for a retry whose last commit had `size_bytes`, and waits for its
+    /// turn.
     pub(super) async fn reserve(
         self,
         reserved_keys: Vec<String>,

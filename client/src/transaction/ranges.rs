@@ -10,8 +10,9 @@ use proto::v1::{ItemRange, ItemRangeResult, RangeItem};
 const PAGE_KEYS_MAX: u32 = 10_000;
 
 impl Transaction {
-    /// Counts the keys that have a prefix, with the transaction's own writes. If another client changes that number before the
-    /// commit, the transaction runs again. For plain keys, it does after any write of such a key.
+    /// Counts the keys that have a prefix, with the transaction's own writes. If another client changes that
+    /// number before the commit, the transaction runs again. For plain keys, it does after any write of such
+    /// a key.
     ///
     /// ```no_run
     /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
@@ -30,8 +31,9 @@ impl Transaction {
         self.count_range(Listing::prefix(prefix)).await
     }
 
-    /// Lists up to `limit` keys that have a prefix and follow the key `after`, in byte order and with the transaction's own writes.
-    /// If another client changes the result before the commit, for example by creating a key, the transaction runs again.
+    /// Lists up to `limit` keys that have a prefix and follow the key `after`, in byte order and with the
+    /// transaction's own writes. If another client changes the result before the commit, for example by
+    /// creating a key, the transaction runs again.
     pub async fn ls(
         &self,
         prefix: &str,
@@ -51,8 +53,8 @@ impl Transaction {
         self.ls_range_keys(listing_of(prefix, after, limit)).await
     }
 
-    /// Like [`Transaction::ls`], for a listing with a prefix, bounds, a direction, a filter and a limit. It ignores `has_values`,
-    /// and refuses any other option.
+    /// Like [`Transaction::ls`], for a listing with a prefix, bounds, a direction, a filter and a limit. It
+    /// ignores `has_values`, and refuses any other option.
     pub async fn ls_range(&self, listing: Listing<'_>) -> Result<Vec<(String, Entry)>, Error> {
         let entry = |RangeItem { key, value, version }| match value_from_wire(value) {
             Ok(value) => Ok((key, Entry { value, version })),

@@ -41,7 +41,8 @@ pub(super) struct Run {
     turn: Turn,
     /// The operations that the commit runs, in a transaction that is a list of operations.
     staged: Vec<Operation>,
-    /// If those on plain keys have run before: for each operation whether it is in the collection, and their results.
+    /// If those on plain keys have run before: for each operation whether it is in the collection, and their
+    /// results.
     prepared: Option<(Vec<bool>, Answers)>,
     /// The error of an operation that does not fit into this transaction.
     misuse: Option<Error>,
@@ -160,8 +161,8 @@ impl Run {
         }
     }
 
-    /// Takes all operations of a transaction, and leaves as many as possible to the commit. With `prepares`, those on plain keys
-    /// run before it, unless the transaction has had a conflict.
+    /// Takes all operations of a transaction, and leaves as many as possible to the commit. With `prepares`,
+    /// those on plain keys run before it, unless the transaction has had a conflict.
     pub(super) async fn stage(&mut self, operations: &[Operation], prepares: bool) -> Result<(), Error> {
         self.admit_all(operations)?;
         let order = order_of(operations);
@@ -186,13 +187,14 @@ impl Run {
         self.uses_plain_keys && self.items.is_some()
     }
 
-    /// Whether its commit may wait behind the writes that its own turn delays, so that its time says nothing about the client.
+    /// Whether its commit may wait behind the writes that its own turn delays, so that its time says nothing
+    /// about the client.
     pub(super) fn is_mixed_reader(&self) -> bool {
         self.is_mixed() && !self.has_writes()
     }
 
-    /// Ends the run after its closure has returned `result`. Also returns the results of the staged operations, unless they
-    /// were lost.
+    /// Ends the run after its closure has returned `result`. Also returns the results of the staged
+    /// operations, unless they were lost.
     pub(super) async fn finish<T>(
         &mut self,
         result: Result<T, Error>,
@@ -255,7 +257,8 @@ impl Run {
         Some(merge(&order, plain, if self.staged.is_empty() { Vec::new() } else { committed? }))
     }
 
-    /// Returns `error` if one state explains every result that the closure has seen, and otherwise a conflict.
+    /// Returns `error` if one state explains every result that the closure has seen, and otherwise a
+    /// conflict.
     async fn validated(&mut self, error: Error) -> Failure {
         self.has_failed = needs_validation(&error);
         if self.has_failed
@@ -304,7 +307,8 @@ impl Run {
     }
 }
 
-/// Whether inconsistent reads may have led to a denial: the closure has ignored an error, or has made an addition that fails.
+/// Whether inconsistent reads may have led to a denial: the closure has ignored an error, or has made an
+/// addition that fails.
 fn may_follow_from_reads(denial: &Error) -> bool {
     [errors::TRANSACTION_OPERATION_FAILED, errors::VALUE_WRONG_TYPE, errors::SUM_NOT_FINITE]
         .into_iter()

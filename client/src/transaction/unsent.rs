@@ -1,4 +1,5 @@
-//! The writes of a run that no node has seen yet. They wait for the commit, or for a call that depends on them.
+//! The writes of a run that no node has seen yet. They wait for the commit, or for a call that depends on
+//! them.
 
 use crate::batch::Operation;
 use crate::{Data, Value};
@@ -16,7 +17,8 @@ impl Unsent {
         self.0.insert(put.key().to_owned(), [put.clone()].into());
     }
 
-    /// Appends an addition. Two of integers become one, because a partition computes only one change of a key.
+    /// Appends an addition. Two of integers become one, because a partition computes only one change of a
+    /// key.
     pub(super) fn add(&mut self, addition: &Operation) {
         let writes = self.0.entry(addition.key().to_owned()).or_default();
         if let Some(last) = writes.back_mut()

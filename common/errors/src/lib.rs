@@ -425,7 +425,8 @@ catalogue! {
     INTERNAL = "KV-INT-001", Internal, 500, Internal, Unknown;
 }
 
-/// The fix for a request that too few nodes have answered. The command line replaces it if it can tell which are missing.
+/// The fix for a request that too few nodes have answered. The command line replaces it if it can tell which
+/// are missing.
 pub const UNAVAILABLE_FIX: &str =
     "retry, or use another node; 'kvnode status' names missing nodes, and reads with --stale need no quorum";
 

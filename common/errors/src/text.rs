@@ -38,8 +38,8 @@ pub fn escape_for_terminal(bytes: &[u8]) -> String {
     out
 }
 
-/// Escapes the control characters from U+007F to U+009F in JSON text, which keeps its meaning. JSON's writers leave
-/// them, and some terminals obey them.
+/// Escapes the control characters from U+007F to U+009F in JSON text, which keeps its meaning. JSON's writers
+/// leave them, and some terminals obey them.
 pub fn escape_json_controls(json: String) -> String {
     let is_unescaped = |c: char| matches!(c, '\u{7f}'..='\u{9f}');
     // Their UTF-8 starts with one of these bytes, which most text lacks.

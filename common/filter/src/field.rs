@@ -157,7 +157,8 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Whether the operand is an element of this list, a member's name in this object, or a part of this string.
+    /// Whether the operand is an element of this list, a member's name in this object, or a part of this
+    /// string.
     pub(crate) fn contains(&self, operand: &Scalar<'_>) -> bool {
         match (self, operand) {
             (Field::Scalar(Scalar::String(text)), Scalar::String(part)) => text.contains(&**part),

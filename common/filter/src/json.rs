@@ -70,10 +70,12 @@ fn next_member<'a>(mut rest: &'a str, name: &str) -> Option<&'a str> {
     }
 }
 
-/// The text from the value of an object's member with this name. Of several it is the last, as for JSON parsers.
+/// The text from the value of an object's member with this name. Of several it is the last, as for JSON
+/// parsers.
 pub(crate) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let first = next_member(skip_space(object.strip_prefix('{')?), name)?;
-    // Searching the remaining bytes is much faster than stepping through them. An escape may spell the name differently.
+    // Searching the remaining bytes is much faster than stepping through them. An escape may spell the name
+    // differently.
     let rest = first.as_bytes();
     if memmem::find(rest, name.as_bytes()).is_none() && memchr(b'\\', rest).is_none() {
         return Some(first);

@@ -105,8 +105,8 @@ impl Filter {
         parse::filter(source, None)
     }
 
-    /// Parses an expression as Consul does: an unknown field is a mistake, and a value takes the type of its field, with or without quotes.
-    /// Regular expressions may also have `\Q…\E`.
+    /// Parses an expression as Consul does: an unknown field is a mistake, and a value takes the type of its
+    /// field, with or without quotes. Regular expressions may also have `\Q…\E`.
     pub fn compile_for(schema: Schema, expression: &str) -> Result<Filter, SyntaxError> {
         parse::filter(&FilterSource::new(expression), Some(schema))
     }

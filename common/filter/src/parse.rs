@@ -267,7 +267,8 @@ impl<'a> Parser<'a> {
         if self.schema.is_some() || self.text[operand.offset..].starts_with(['"', '`', '$']) {
             return Ok(operand.value);
         }
-        // As text, `True` would differ from every boolean, and so `active != True` would hold for all documents.
+        // As text, `True` would differ from every boolean, and so `active != True` would hold for all
+        // documents.
         let problem = match word.to_ascii_lowercase().as_str() {
             "true" => "write true for the boolean, or put text between double quotes",
             "false" => "write false for the boolean, or put text between double quotes",

@@ -12,7 +12,8 @@ use regex_syntax::hir::translate::Translator;
 /// The limit on the nondeterministic automaton from which one is built.
 const NFA_BYTES_MAX: usize = 256 << 10;
 const NESTING_MAX: u32 = 64;
-/// The steps of ignoring the case of one code point, and of building one state of a nondeterministic automaton.
+/// The steps of ignoring the case of one code point, and of building one state of a nondeterministic
+/// automaton.
 const FOLD_STEPS: usize = 16;
 const NFA_STATE_STEPS: usize = 256;
 const CODE_POINTS: usize = 0x11_0000;
@@ -37,7 +38,8 @@ impl Cost {
     }
 }
 
-/// Counts the code points whose case may have to be folded. The translator visits each of a class, at each level of its nesting.
+/// Counts the code points whose case may have to be folded. The translator visits each of a class, at each
+/// level of its nesting.
 #[derive(Default)]
 struct Folding {
     ignores_case: bool,
@@ -97,7 +99,8 @@ impl ast::Visitor for Folding {
     }
 }
 
-/// Rejects `\p{…}`. The translator does so only without its Unicode tables, which other crates enable in some builds.
+/// Rejects `\p{…}`. The translator does so only without its Unicode tables, which other crates enable in some
+/// builds.
 struct NoUnicodeClasses;
 
 impl ast::Visitor for NoUnicodeClasses {
@@ -144,7 +147,8 @@ impl Pattern {
             .build_from_hir(&translated)
             .map_err(|_| TOO_COMPLEX)?;
         cost.add_steps(nfa.states().len() * NFA_STATE_STEPS)?;
-        // Each class of bytes takes a step for each state of the NFA that a state of the DFA stands for. Those take a byte each.
+        // Each class of bytes takes a step for each state of the NFA that a state of the DFA stands for.
+        // Those take a byte each.
         let steps_left = Cost::MAX.steps - cost.steps;
         let sets_bytes_max = (steps_left / nfa.byte_classes().alphabet_len()).min(Cost::MAX.bytes);
         let limits = dense::Config::new()
@@ -181,7 +185,8 @@ pub(crate) fn without_quoting(pattern: &str) -> String {
     out
 }
 
-/// Restricts `\d`, `\s`, `\w` and `\b` to ASCII, as Consul does. Their Unicode forms would exceed the size limit.
+/// Restricts `\d`, `\s`, `\w` and `\b` to ASCII, as Consul does. Their Unicode forms would exceed the size
+/// limit.
 fn with_ascii_classes(pattern: &str) -> String {
     let (mut out, mut letters) = (String::with_capacity(pattern.len()), pattern.chars());
     while let Some(letter) = letters.next() {

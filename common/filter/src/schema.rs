@@ -8,7 +8,8 @@ use crate::field::{Field, Number, Scalar};
 pub enum Place {
     /// At its path.
     Direct,
-    /// The path starts with a list, and continues in its elements. A comparison holds if it does for one of them.
+    /// The path starts with a list, and continues in its elements. A comparison holds if it does for one of
+    /// them.
     InElements,
     /// Nowhere, because it is always empty, 0 or false.
     Omitted,
@@ -31,7 +32,8 @@ pub enum FieldType {
 pub type Schema = fn(&[&str]) -> Option<(Place, FieldType)>;
 
 impl FieldType {
-    /// Converts the operand of a test, which was parsed as a string. If the test can never hold, the error describes the field.
+    /// Converts the operand of a test, which was parsed as a string. If the test can never hold, the error
+    /// describes the field.
     pub(crate) fn adapt(self, test: Test) -> Result<Test, &'static str> {
         let number =
             |text: &str| Number::parse(text).map(Scalar::Number).ok_or("is a number, but the value is not");

@@ -269,7 +269,8 @@ impl Node {
         }
     }
 
-    /// The range of a comparison that holds only for scalars. A scalar has one term, so such ranges can be intersected.
+    /// The range of a comparison that holds only for scalars. A scalar has one term, so such ranges can be
+    /// intersected.
     fn scalar_range(&self, field: &Selector) -> Option<TermRange> {
         let Node::Comparison(selector, test) = self else { return None };
         match test {

@@ -23,7 +23,8 @@ pub struct KeyFacts<'a> {
 pub struct LockQueue<T> {
     /// The lock's name.
     pub name: String,
-    /// The holder. There is none while an older key under the name blocks the queue, such as that of the lock `NAME/x`.
+    /// The holder. There is none while an older key under the name blocks the queue, such as that of the lock
+    /// `NAME/x`.
     pub holder: Option<T>,
     /// The waiters, first in line first.
     pub waiters: Vec<T>,
@@ -34,8 +35,8 @@ pub fn lock_name(facts: KeyFacts<'_>) -> Option<&str> {
     store::LeaseId(facts.lease).lock_name(facts.key)
 }
 
-/// The locks whose names start with `prefix`, by name. `items` are the first keys with that prefix, in order. If more follow,
-/// a lock whose queue may continue there is left out.
+/// The locks whose names start with `prefix`, by name. `items` are the first keys with that prefix, in order.
+/// If more follow, a lock whose queue may continue there is left out.
 pub fn queues<T: Clone>(
     prefix: &str,
     items: &[T],

@@ -7,7 +7,8 @@ use serde_json::{Value as Json, json};
 /// What to do about a replica that has differed from its majority.
 pub const DIVERGENCE_FIX: &str = "the majority repairs them, but check the memory and the disks of their nodes; \
     'kvnode verify --differences' shows what was discarded";
-/// What to do about replicas that differ while no majority agrees. It names no node, because any of them may be right.
+/// What to do about replicas that differ while no majority agrees. It names no node, because any of them may
+/// be right.
 pub const DISPUTE_FIX: &str = "start any member that is down, restart no other, and run 'kvnode verify'; if they still differ, \
     compare them with 'kvnode verify --differences', and choose one with 'kvnode verify --keep NODE --partition N'";
 

@@ -22,8 +22,8 @@ const STATS_SHARDS: usize = 4;
 /// Without this pause, immediate failures would cause a busy loop.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(10);
 
-/// Runs the operations of one client in turn, until the given time or until `next` has none. `record` gets the latency and
-/// the result of each, and returns whether it has succeeded.
+/// Runs the operations of one client in turn, until the given time or until `next` has none. `record` gets
+/// the latency and the result of each, and returns whether it has succeeded.
 pub async fn closed_loop<T, F: Future<Output = T>>(
     until: Instant,
     mut next: impl FnMut() -> Option<F>,

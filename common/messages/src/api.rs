@@ -68,11 +68,12 @@ pub enum Request {
     },
     /// Replaces the join addresses after they were resolved again.
     Seeds(Vec<SocketAddr>),
-    /// Says whether some join name does not resolve. An empty durable node then creates no ring, because the node
-    /// with that name may have data.
+    /// Says whether some join name does not resolve. An empty durable node then creates no ring, because the
+    /// node with that name may have data.
     SeedsUnresolved(bool),
-    /// Closes this node to clients, or with `None` opens it again, in any phase. It does not affect a node's own
-    /// [`Closure::Yielded`]. Operations that have begun go on, as [`AvailabilityStatus::is_closing`] shows.
+    /// Closes this node to clients, or with `None` opens it again, in any phase. It does not affect a node's
+    /// own [`Closure::Yielded`]. Operations that have begun go on, as [`AvailabilityStatus::is_closing`]
+    /// shows.
     ///
     /// [`Closure::Stopping`] is never undone, and shows only while there is no other reason.
     SetClosure(Option<Closure>),
@@ -143,7 +144,8 @@ pub enum Request {
     },
     /// The reports on differing replicas that this node has kept. They contain keys and values.
     Differences,
-    /// Ends a dispute: one member's replica replaces those that differ from it. The reply does not wait for that.
+    /// Ends a dispute: one member's replica replaces those that differ from it. The reply does not wait for
+    /// that.
     KeepReplica {
         /// The disputed partition.
         partition: PartitionId,
@@ -187,8 +189,8 @@ pub enum Request {
     },
     /// Hands over all replicas and leaves the ring. The reply comes when the node has left or timed out.
     Leave,
-    /// Prepares the node to exit: a durable one stays a member, and any other leaves. The reply comes when it may exit.
-    /// A second request ends the handover at once.
+    /// Prepares the node to exit: a durable one stays a member, and any other leaves. The reply comes when it
+    /// may exit. A second request ends the handover at once.
     Stop,
     /// Retires a node that is down for good (`kvnode remove`).
     Remove {
@@ -258,7 +260,8 @@ pub enum Reply {
     ClientSnapshot(ClientSnapshotReply),
     /// To `WatchKeys`.
     KeyChanges(Box<KeyChanges>),
-    /// To `WatchKeys`: the changes after its position are no longer known, so the watcher has to list the keys again.
+    /// To `WatchKeys`: the changes after its position are no longer known, so the watcher has to list the
+    /// keys again.
     PositionLost(PositionLoss),
     /// To `ReadStale`.
     Stale {
@@ -298,7 +301,8 @@ pub enum Reply {
     Ring(Vec<PartitionView>),
     /// To `Locate`.
     Located(Box<KeyLocation>),
-    /// To `LookUp`: the nodes that have answered, and last the position's successor. Empty if the lookup has failed.
+    /// To `LookUp`: the nodes that have answered, and last the position's successor. Empty if the lookup has
+    /// failed.
     LookedUp(Vec<NodeRef>),
     /// To `Scan`: one page, ordered by position and key.
     Scanned {
@@ -409,14 +413,16 @@ pub enum Failure {
         /// The limit on the edited bytes. A list's size counts once per edit.
         edited_bytes_max: usize,
     },
-    /// Not applied: the values that the call reads do not fit into the memory that this node's data leaves free.
+    /// Not applied: the values that the call reads do not fit into the memory that this node's data leaves
+    /// free.
     TooMuchRead {
         /// The memory that the call needs.
         size_bytes: usize,
         /// The free memory.
         limit_bytes: usize,
     },
-    /// Not applied: the values that the call reads exceed the limit that its request has set for the response.
+    /// Not applied: the values that the call reads exceed the limit that its request has set for the
+    /// response.
     ResponseTooLarge {
         /// The size of the values.
         size_bytes: usize,
@@ -446,7 +452,8 @@ pub enum Failure {
         /// The limit.
         limit_bytes: usize,
     },
-    /// Outcome unknown, for good: a repeated commit may have been applied before the ids that the ring remembers.
+    /// Outcome unknown, for good: a repeated commit may have been applied before the ids that the ring
+    /// remembers.
     CommitUnknown,
     /// Outcome unknown: the write may have been applied, or may still be.
     Unknown {
@@ -464,7 +471,8 @@ pub enum Phase {
     Joining,
     /// Has bootstrapped a ring, but first waits for a rejoin probe from a ring that it may have been in.
     Probation,
-    /// A member of a ring below the oldest feature level. It takes no part in its partitions until that level is raised.
+    /// A member of a ring below the oldest feature level. It takes no part in its partitions until that level
+    /// is raised.
     Held,
     /// A member of a ring that serves clients.
     Member,
@@ -541,7 +549,8 @@ pub enum Event {
         /// Its ring.
         ring: RingId,
     },
-    /// This node's ring was created by accident, and has yielded to an older one. The node is closed to clients.
+    /// This node's ring was created by accident, and has yielded to an older one. The node is closed to
+    /// clients.
     Yielded {
         /// The older ring.
         to: RingId,
@@ -598,8 +607,8 @@ pub enum Event {
     MemberRetired(NodeId),
     /// A member whose removal was pending is in contact again, and stays.
     RemovalCancelled(NodeRef),
-    /// This node's data directory lacks what the node once reported as synced, so it is an old copy. The node has
-    /// stopped.
+    /// This node's data directory lacks what the node once reported as synced, so it is an old copy. The node
+    /// has stopped.
     Outdated {
         /// The member that remembers the later state.
         by: NodeRef,
@@ -635,21 +644,23 @@ pub enum Event {
     ReplicaDiverged(PartitionId, NodeRef),
     /// The replicas of a partition differ, and no majority of independent ones agrees.
     PartitionDisputed(PartitionId),
-    /// This empty node creates no ring before these join addresses or former members are known to have no data.
+    /// This empty node creates no ring before these join addresses or former members are known to have no
+    /// data.
     AwaitingSeeds(Vec<SocketAddr>),
     /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.
     DiskStalled(bool),
     /// This node, as a partition's leader, has proposed a change of its placement override.
     PlacementOverridden(PartitionId, OverrideReason),
-    /// The direct link to a member is broken, and messages travel through another. `None` when it works again.
+    /// The direct link to a member is broken, and messages travel through another. `None` when it works
+    /// again.
     LinkRelayed {
         /// The member.
         to: NodeRef,
         /// The relay.
         via: Option<NodeRef>,
     },
-    /// This node's replica of a partition has stopped, because a peer, a disk or a logged command violated this
-    /// invariant.
+    /// This node's replica of a partition has stopped, because a peer, a disk or a logged command violated
+    /// this invariant.
     InvariantViolated(PartitionId, &'static str),
 }
 

@@ -82,8 +82,8 @@ pub enum BackupOpResult {
     },
     /// To `Changes`.
     Changes(ChangesPage),
-    /// Like `Page`, with the milliseconds that are left for each key with a TTL, in order. From feature level 8 on, those
-    /// of the TTL leases follow, and release 0.9 would ignore them.
+    /// Like `Page`, with the milliseconds that are left for each key with a TTL, in order. From feature level
+    /// 8 on, those of the TTL leases follow, and release 0.9 would ignore them.
     ExpiringPage(BackupPage, Vec<u64>),
     /// The same for `Changes`.
     ExpiringChanges(ChangesPage, Vec<u64>),

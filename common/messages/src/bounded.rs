@@ -11,8 +11,8 @@ use serde::de::{
     Visitor,
 };
 
-/// Nested sequences and maps. Every recursive type of the protocol recurses through a `Vec`, and a client's transaction has at
-/// most 50 levels.
+/// Nested sequences and maps. Every recursive type of the protocol recurses through a `Vec`, and a client's
+/// transaction has at most 50 levels.
 const DEPTH_MAX: usize = 64;
 /// Elements that a collection may allocate in advance because of the length that it claims.
 const PREALLOCATED_MAX: usize = 1024;
@@ -32,7 +32,8 @@ pub struct DecodeBudget {
     /// None once it was exceeded.
     bytes: Cell<Option<usize>>,
     depth: Cell<usize>,
-    /// A longer byte string is cut to its first byte. There is a limit only during [`DecodeBudget::decode_outline`].
+    /// A longer byte string is cut to its first byte. There is a limit only during
+    /// [`DecodeBudget::decode_outline`].
     string_bytes_max: Cell<usize>,
 }
 
@@ -61,8 +62,8 @@ impl DecodeBudget {
         decoded
     }
 
-    /// Deserializes the *outline* of a value, in which each byte string above `string_bytes_max` has only its first byte.
-    /// `complete` makes the whole value from that. If either step fails, nothing is charged.
+    /// Deserializes the *outline* of a value, in which each byte string above `string_bytes_max` has only its
+    /// first byte. `complete` makes the whole value from that. If either step fails, nothing is charged.
     pub fn decode_outline<'de, T: Deserialize<'de>>(
         &self,
         mut bytes: &'de [u8],
@@ -104,8 +105,8 @@ impl DecodeBudget {
     }
 }
 
-/// Wraps each of serde's roles. `ALLOCATES` is set for the visitor and the elements of a collection, and unset for those of
-/// structs and tuples, whose fields are part of a size that was charged already.
+/// Wraps each of serde's roles. `ALLOCATES` is set for the visitor and the elements of a collection, and
+/// unset for those of structs and tuples, whose fields are part of a size that was charged already.
 struct Bounded<'b, T, const ALLOCATES: bool> {
     inner: T,
     budget: &'b DecodeBudget,
@@ -186,7 +187,8 @@ impl<'de, V: Visitor<'de>, const ALLOCATES: bool> Visitor<'de> for Bounded<'_, V
 
     #[inline]
     fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
-        // The first byte of a value is its type, and by itself is still a valid value, such as an empty string.
+        // The first byte of a value is its type, and by itself is still a valid value, such as an empty
+        // string.
         let is_cut = bytes.len() > self.budget.string_bytes_max.get();
         self.inner.visit_borrowed_bytes(if is_cut { &bytes[..1] } else { bytes })
     }

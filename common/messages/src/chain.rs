@@ -33,13 +33,15 @@ pub struct ChainPosition {
     pub marks: Vec<PartitionMark>,
 }
 
-/// What follows the format's byte, in `postcard`. Partitions are alike, so their differences are short as variable-length integers.
+/// What follows the format's byte, in `postcard`. Partitions are alike, so their differences are short as
+/// variable-length integers.
 #[derive(Serialize, Deserialize)]
 struct StoredPosition {
     ring: RingId,
     restores: u64,
     repairs: Vec<u64>,
-    /// The index and the version offset of each partition minus those of the previous one, and its version minus its watermark.
+    /// The index and the version offset of each partition minus those of the previous one, and its version
+    /// minus its watermark.
     marks: Vec<(i64, i64, u64)>,
 }
 
@@ -54,7 +56,8 @@ impl ChainPosition {
         ChainPosition { ring, restores, repairs, marks: partitions.iter().map(|p| p.mark).collect() }
     }
 
-    /// Whether the ring has reached `later` from here by its logs alone: without a restore, a forced recovery or a repair.
+    /// Whether the ring has reached `later` from here by its logs alone: without a restore, a forced recovery
+    /// or a repair.
     pub fn leads_to(&self, later: &ChainPosition) -> bool {
         let continues = |(mark, later): (&PartitionMark, &PartitionMark)| {
             mark.index <= later.index

@@ -24,9 +24,11 @@ pub enum Capability {
     NoBuiltInToken,
     /// A ring that was created by accident yields to an older one, and sends joining nodes there.
     Yielding,
-    /// A leader sends the checksum of a result that a follower supplies, and always replies with what a write has read.
+    /// A leader sends the checksum of a result that a follower supplies, and always replies with what a write
+    /// has read.
     CheckedReads,
-    /// A TTL lease has a time of expiry, in backups, in a standby and across an outage. Its renewals are logged.
+    /// A TTL lease has a time of expiry, in backups, in a standby and across an outage. Its renewals are
+    /// logged.
     ExpiringLeases,
     /// A leader keeps a waiting reservation for as long as its gateway repeats the read.
     RenewedReservations,
@@ -34,8 +36,8 @@ pub enum Capability {
     Demotion,
     /// The nodes whose containers hide their machines share one zone.
     HiddenMachines,
-    /// A replica reads a whole `Scan`: in either order, with folders and counts, and also as a stale read. A leader
-    /// summarizes revisions.
+    /// A replica reads a whole `Scan`: in either order, with folders and counts, and also as a stale read. A
+    /// leader summarizes revisions.
     Scan,
     /// Partitions with the same members share one log.
     SharedLogs,
@@ -124,7 +126,8 @@ impl Protocol {
         self.0 >= capability.protocol().0
     }
 
-    /// The highest feature level of the release that introduced it. Each release has added one protocol and one level.
+    /// The highest feature level of the release that introduced it. Each release has added one protocol and
+    /// one level.
     pub const fn level_max(self) -> Level {
         Level(self.0.saturating_sub(PROTOCOL_OF_LEVEL_0))
     }
@@ -153,7 +156,8 @@ impl Level {
     pub const L7: Level = Level(7);
     /// The level of release 0.10.
     pub const L8: Level = Level(8);
-    /// The level that this release takes for granted. In a ring below it, a node serves only once the members support it.
+    /// The level that this release takes for granted. In a ring below it, a node serves only once the members
+    /// support it.
     pub const OLDEST: Level = Protocol::OLDEST.level_max();
     /// The highest level that this release supports.
     pub const NEWEST: Level = Protocol::NEWEST.level_max();

@@ -104,7 +104,8 @@ pub enum CutMessage {
     Opened(ClientSnapshotId),
     /// Tells the gateway why this reader or this request for a link still waits.
     Waiting(u64, CutObstacle),
-    /// From the coordinator: holds back proposals for at most this time, and pins the partitions that the receiver leads.
+    /// From the coordinator: holds back proposals for at most this time, and pins the partitions that the
+    /// receiver leads.
     Pin(u64, Duration),
     /// Replies to `Pin`.
     Pinned(u64, CutPins),
@@ -118,7 +119,8 @@ pub enum CutMessage {
     Abort(u64),
     /// From a gateway: ends a snapshot.
     Release(ClientSnapshotId),
-    /// From a gateway to the coordinator, repeatedly: asks for the cut of a link. The number identifies the request.
+    /// From a gateway to the coordinator, repeatedly: asks for the cut of a link. The number identifies the
+    /// request.
     OpenLink(u64),
     /// Replies to `OpenLink`.
     LinkOpened(u64, ChainCut),

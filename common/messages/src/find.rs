@@ -18,7 +18,8 @@ pub struct Found {
     pub value_bytes: u64,
     /// The remaining TTL of a plain key.
     pub ttl: Option<Duration>,
-    /// Whether the caller has to read the key and filter it: it is locked, or too large to filter or to return here.
+    /// Whether the caller has to read the key and filter it: it is locked, or too large to filter or to
+    /// return here.
     pub is_unresolved: bool,
 }
 

@@ -16,7 +16,8 @@ pub struct BootMark {
     pub batch: u64,
 }
 
-/// Whether a member is willing to lead, or why it is not. The first two encode like the flag of protocols 3 to 6.
+/// Whether a member is willing to lead, or why it is not. The first two encode like the flag of protocols 3
+/// to 6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Willingness {
     /// It is willing.

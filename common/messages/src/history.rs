@@ -13,7 +13,8 @@ use store::history::{Event, Loss, Rule, Trim};
 pub enum HistoryOp {
     /// A linearizable read.
     Read(HistoryRead),
-    /// Logs a trim, because the sender holds too much history. The reply comes when it, or another step, is applied.
+    /// Logs a trim, because the sender holds too much history. The reply comes when it, or another step, is
+    /// applied.
     Trim(Trim),
 }
 
@@ -103,7 +104,8 @@ pub struct RuleUsage {
 }
 
 impl RuleUsage {
-    /// Sums up the usages of each prefix. The result is ordered by [`Rule::name`], and has the newest form of each rule.
+    /// Sums up the usages of each prefix. The result is ordered by [`Rule::name`], and has the newest form of
+    /// each rule.
     pub fn totals(parts: impl IntoIterator<Item = RuleUsage>) -> Vec<RuleUsage> {
         let mut totals: Vec<RuleUsage> = Vec::new();
         for part in parts {

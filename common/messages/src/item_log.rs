@@ -31,7 +31,8 @@ pub enum ItemWrite {
 /// What a transaction has done with one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyEntry {
-    /// If a result depends on the stored key: the revision that had last modified it, or 0 if it did not exist.
+    /// If a result depends on the stored key: the revision that had last modified it, or 0 if it did not
+    /// exist.
     pub read: Option<u64>,
     /// The buffered write, if any.
     pub write: Option<ItemWrite>,

@@ -45,8 +45,8 @@ impl WatchSource {
 /// What a watch of whole transactions needs next.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// The most events to read in a partition in which the watch is behind, if that is not [`Demand::EVENTS_DEFAULT`]. With
-    /// 0, the position stays where it is.
+    /// The most events to read in a partition in which the watch is behind, if that is not
+    /// [`Demand::EVENTS_DEFAULT`]. With 0, the position stays where it is.
     pub events_max: BTreeMap<PartitionId, u32>,
     /// The reply comes without events too, once one of these is met.
     pub awaited: BTreeMap<PartitionId, Awaited>,
@@ -125,7 +125,8 @@ impl Share {
 pub struct WatchPosition {
     /// The ring.
     pub ring: RingId,
-    /// For each partition, the last entry whose changes the watcher knows. Those outside its share have no meaning.
+    /// For each partition, the last entry whose changes the watcher knows. Those outside its share have no
+    /// meaning.
     pub indexes: Vec<Index>,
     /// The partitions for which the index does not say everything.
     pub progress: BTreeMap<PartitionId, Progress>,
@@ -138,7 +139,8 @@ impl WatchPosition {
     }
 }
 
-/// The work that a watch of a history has begun in one partition. Clients store it, so its encoding is frozen.
+/// The work that a watch of a history has begun in one partition. Clients store it, so its encoding is
+/// frozen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// How many events of the next entry the watch has passed.
@@ -191,7 +193,8 @@ pub struct KeyWatch {
     pub events_max: usize,
     /// Without a position, the reply has the current one and no changes.
     pub position: Option<WatchPosition>,
-    /// Asks only which partitions are unreachable. A probe has no position, and the position in its reply has no meaning.
+    /// Asks only which partitions are unreachable. A probe has no position, and the position in its reply has
+    /// no meaning.
     pub is_probe: bool,
     /// Only [`WatchSource::Transactions`] takes this into account.
     pub demand: Demand,
@@ -223,7 +226,8 @@ pub struct KeyChanges {
     pub unreachable: Vec<PartitionId>,
     /// A lower bound for the age of the oldest change after the position. Only a history has it.
     pub lag: Duration,
-    /// For [`WatchSource::Transactions`], a lower bound of each partition's watermark at the position. Otherwise empty.
+    /// For [`WatchSource::Transactions`], a lower bound of each partition's watermark at the position.
+    /// Otherwise empty.
     pub watermarks: Vec<Index>,
 }
 
@@ -312,7 +316,8 @@ pub struct ChangePoll {
     pub id: u64,
     /// The prefixes of the keys.
     pub prefixes: Vec<Key>,
-    /// The partitions that the receiver is thought to lead, each with the entry after which changes are wanted.
+    /// The partitions that the receiver is thought to lead, each with the entry after which changes are
+    /// wanted.
     pub led: Vec<(PartitionId, Index)>,
     /// The same for partitions whose leader is unknown, or lacks those changes. Any replica may report them.
     pub sought: Vec<(PartitionId, Index)>,
@@ -387,7 +392,8 @@ pub struct HistoryPoll {
 pub struct WatchReply {
     /// The id of the poll.
     pub id: u64,
-    /// A partition has no report if the poll was right about its leader, its log has not moved, and it has no lag.
+    /// A partition has no report if the poll was right about its leader, its log has not moved, and it has no
+    /// lag.
     pub reports: Vec<WatchReport>,
     /// Whether the reports reach the ends of the logs.
     pub is_complete: bool,

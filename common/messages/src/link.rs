@@ -27,7 +27,8 @@ pub enum Lane {
     Log(PartitionId),
     /// A gateway's attempts in a partition.
     Attempts(PartitionId),
-    /// The replies whose size is up to this power of two. They need no order, but must not outnumber the other lanes.
+    /// The replies whose size is up to this power of two. They need no order, but must not outnumber the
+    /// other lanes.
     Replies(u32),
     /// The snapshots of all partitions.
     Snapshots,
@@ -43,7 +44,8 @@ impl Lane {
             Message::Relay { messages, .. } => {
                 messages.first().map_or(Lane::Other, |first| Lane::of(first, size_bytes))
             }
-            // Later entries must not overtake a request for hashes. Only one with a single slice can be large.
+            // Later entries must not overtake a request for hashes. Only one with a single slice can be
+            // large.
             Message::Verify(message) => {
                 if let VerifyMessage::List { slice, .. } = &**message {
                     return Lane::Log(slice.partition);
@@ -112,7 +114,8 @@ impl Lane {
     }
 }
 
-/// The classes share a link fragment by fragment, so a message waits only for its lane and for others of about its size.
+/// The classes share a link fragment by fragment, so a message waits only for its lane and for others of
+/// about its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// [`Lane::Control`].
@@ -181,7 +184,8 @@ pub struct LinkReport {
     pub sent_bytes: usize,
 }
 
-/// What the transport tells the core about a link. The core never queries the transport, so the two can be on different threads.
+/// What the transport tells the core about a link. The core never queries the transport, so the two can be on
+/// different threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// It follows a new connection and each change of the backlog, and is repeated while there is a backlog.

@@ -22,8 +22,8 @@ pub const LISTED_RANGES_MAX: usize = 100;
 
 /// A read point for each partition, in the order of their ids.
 ///
-/// The partitions' versions are close to each other, so each is encoded as its difference from the one before, usually in one
-/// to three bytes. The lowest bit says whether another recovery id follows.
+/// The partitions' versions are close to each other, so each is encoded as its difference from the one
+/// before, usually in one to three bytes. The lowest bit says whether another recovery id follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadPoints(Arc<[ReadPoint]>);
 
@@ -34,7 +34,8 @@ impl ReadPoints {
         points.dedup_by_key(|(id, _)| *id);
     }
 
-    /// The earliest of these points. They end before the first partition that has none, whose check then fails.
+    /// The earliest of these points. They end before the first partition that has none, whose check then
+    /// fails.
     pub fn earliest(mut points: Vec<(PartitionId, ReadPoint)>) -> ReadPoints {
         ReadPoints::keep_earliest(&mut points);
         let without_gap = points.iter().enumerate().take_while(|(position, (id, _))| id.index() == *position);
@@ -131,7 +132,8 @@ fn are_apart(a: &KeyRange, b: &KeyRange) -> bool {
 }
 
 impl TxLog {
-    /// Adds the guard of a range. A further page only extends the guard of its listing, whose read points are earlier.
+    /// Adds the guard of a range. A further page only extends the guard of its listing, whose read points are
+    /// earlier.
     pub fn record_range(&mut self, new: ListedRange) {
         self.has_consistent_reads = false;
         // Any other neighbour keeps its own guard. A retry has not reserved it since that earlier time.
@@ -181,7 +183,8 @@ pub struct RangeCheck {
     pub ranges: Vec<ListedRange>,
     /// The id under which the transaction holds locks. Its own write intents are no changes.
     pub tx: Option<TxId>,
-    /// Its age. It waits for the write intents of younger transactions, and conflicts with those of the others.
+    /// Its age. It waits for the write intents of younger transactions, and conflicts with those of the
+    /// others.
     pub started_us: u64,
 }
 

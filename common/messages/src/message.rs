@@ -53,8 +53,9 @@ use store::{
     TxStatus, Value,
 };
 
-/// The content of a variant that neither this release nor the previous one sends. It has no value, so the variant
-/// keeps its position but can be neither built nor decoded. A variant that a log or a snapshot can hold is never retired.
+/// The content of a variant that neither this release nor the previous one sends. It has no value, so the
+/// variant keeps its position but can be neither built nor decoded. A variant that a log or a snapshot can
+/// hold is never retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Retired {}
 
@@ -552,16 +553,16 @@ pub enum Message {
         /// The partitions of its keys that the receiver leads.
         partitions: Vec<(PartitionId, TurnEnd)>,
     },
-    /// Admits the sender of a `Join`, with the ring's feature level, the founders' profiles at bootstrap, the founding
-    /// layout, and the version at which the ring has started.
+    /// Admits the sender of a `Join`, with the ring's feature level, the founders' profiles at bootstrap, the
+    /// founding layout, and the version at which the ring has started.
     JoinAcceptedWithVersion(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout, Index),
     /// Asks for the events of a history in some partitions.
     HistoryPoll(Box<HistoryPoll>),
     /// Replies to a `HistoryPoll`.
     HistoryPollReply(Box<WatchReply>),
-    /// Names a ring with data that has lost a member at the address of another ring's founder. That ring sends it to the
-    /// founder, which yields, and passes it on to its own members and to the nodes that ask to join. One that names its
-    /// receiver withdraws the claim.
+    /// Names a ring with data that has lost a member at the address of another ring's founder. That ring
+    /// sends it to the founder, which yields, and passes it on to its own members and to the nodes that ask
+    /// to join. One that names its receiver withdraws the claim.
     OlderRing {
         /// There are none yet.
         options: Options<()>,
@@ -576,7 +577,8 @@ pub enum Message {
     Scan(Options<()>, Box<ScanRequest>),
     /// Replies to a `Scan`.
     ScanReply(Options<()>, Box<ScanReply>),
-    /// Moves partitions into a shared log or out of it. The log's Paxos messages are `Log` messages with its id.
+    /// Moves partitions into a shared log or out of it. The log's Paxos messages are `Log` messages with its
+    /// id.
     SharedLog {
         /// There are none yet.
         options: Options<()>,

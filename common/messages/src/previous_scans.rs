@@ -100,7 +100,8 @@ pub enum SweepTarget {
     },
     /// In a snapshot only: those of these plain keys that exist, with their values. None is unresolved.
     Keys(Vec<Key>),
-    /// In a snapshot only: the collections from this name on. Each is a key whose version is the revision to read it at.
+    /// In a snapshot only: the collections from this name on. Each is a key whose version is the revision to
+    /// read it at.
     Collections(Key),
     /// Like [`SweepTarget::Listing`], in descending order. It cannot read a snapshot.
     ReverseListing {
@@ -109,8 +110,9 @@ pub enum SweepTarget {
         /// Only keys that follow this one in descending order.
         after: Option<Key>,
     },
-    /// The number of plain keys in a range, as [`ScanPlan::keys_read`]. It leaves out the keys that a transaction is creating or
-    /// deleting, which the page has as unresolved. It is valid only if the page has no `next` key, and cannot read a snapshot.
+    /// The number of plain keys in a range, as [`ScanPlan::keys_read`]. It leaves out the keys that a
+    /// transaction is creating or deleting, which the page has as unresolved. It is valid only if the page
+    /// has no `next` key, and cannot read a snapshot.
     Count(KeyRange),
 }
 

@@ -235,7 +235,8 @@ impl Scan {
         key.get(..prefix.len() + memchr::memmem::find(name, delimiter)? + delimiter.len())
     }
 
-    /// What an entry takes from the budget of a page. An unresolved one counts with the value that it will get.
+    /// What an entry takes from the budget of a page. An unresolved one counts with the value that it will
+    /// get.
     #[inline]
     pub fn entry_bytes(&self, found: &Found) -> u64 {
         let has_value = self.shows == Shows::Values && self.folder_of(&found.item.key).is_none();
@@ -367,8 +368,8 @@ impl ScanPage {
             + self.found.iter().map(|found| 16 + found.item.size_bytes()).sum::<usize>()
     }
 
-    /// If some partitions may have measured keys beyond `next`, the bound at which `scan` has to end when it is
-    /// repeated.
+    /// If some partitions may have measured keys beyond `next`, the bound at which `scan` has to end when it
+    /// is repeated.
     pub fn bound_for_exact_usage(&self, scan: &Scan) -> Option<Key> {
         let next = self.next.as_ref()?;
         let divides_folder = scan.folder_of(next).is_some_and(|folder| folder != next.as_bytes());

@@ -65,7 +65,8 @@ pub fn older(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
 pub struct Staleness {
     /// The limit on the age. `None` accepts any, even an unknown one.
     pub age_max: Option<Duration>,
-    /// Whether to wait briefly for a linearizable read first, so that clients of a healthy ring read their own writes.
+    /// Whether to wait briefly for a linearizable read first, so that clients of a healthy ring read their
+    /// own writes.
     pub prefers_current: bool,
 }
 

@@ -149,7 +149,8 @@ pub struct RingRecord {
     pub peer_marks: Vec<(NodeId, BootMark)>,
     /// The index at which each former replica was removed.
     pub removed_at: Vec<(PartitionId, Index)>,
-    /// The replicas that are independent witnesses in a comparison. A release that does not know this list drops it.
+    /// The replicas that are independent witnesses in a comparison. A release that does not know this list
+    /// drops it.
     pub independent: PartitionSet,
     /// The founding layout and the present one, from feature level 5.
     pub layouts: Option<(Layout, Layout)>,

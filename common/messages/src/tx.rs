@@ -96,7 +96,8 @@ pub struct Turn {
     pub duration_ms: u64,
 }
 
-/// What a retried transaction says about its pace, so that a slow client neither loses its turn nor polls for it.
+/// What a retried transaction says about its pace, so that a slow client neither loses its turn nor polls for
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pace {
     /// How long its last complete run took.
@@ -245,7 +246,8 @@ impl TxLog {
         }
     }
 
-    /// Limits the values read before the call with these steps. A log with consistent reads keeps them, since it cannot read them again.
+    /// Limits the values read before the call with these steps. A log with consistent reads keeps them, since
+    /// it cannot read them again.
     pub fn omit_earlier_values(&mut self, steps: &[Step]) {
         let values = self.entries.values().filter_map(|entry| entry.value.as_ref()?.as_ref());
         if self.has_consistent_reads

@@ -96,7 +96,8 @@ pub struct CollectionReport {
     pub name: Key,
     /// The first few keys on which it had a conflict.
     pub conflict_keys: Vec<Key>,
-    /// The first few keys that it has read or writes, and whether each is written. A range stands as its first key.
+    /// The first few keys that it has read or writes, and whether each is written. A range stands as its
+    /// first key.
     pub keys: Vec<(Key, bool)>,
     /// The total number of those keys.
     pub keys_count: usize,
@@ -156,7 +157,8 @@ impl TxRecorder {
         }
     }
 
-    /// Builds the report. Returns `None` for a call that leaves the transaction open, or only ends a reservation.
+    /// Builds the report. Returns `None` for a call that leaves the transaction open, or only ends a
+    /// reservation.
     pub fn report(
         &mut self,
         began: Time,

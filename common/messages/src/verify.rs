@@ -177,11 +177,13 @@ pub enum VerifyMessage {
         /// The hash of each slice, if the replica was at its index in time.
         hashes: Vec<Option<u32>>,
     },
-    /// A leader tells all nodes that replicas have diverged. No supported release sends it: `Verdict` replaces it.
+    /// A leader tells all nodes that replicas have diverged. No supported release sends it: `Verdict`
+    /// replaces it.
     Diverged(Divergence),
     /// A leader tells all nodes which of its partitions are disputed.
     Disputed(PartitionSet),
-    /// Asks a node to compare the partitions that it leads, unless it has done so since it first heard of this run.
+    /// Asks a node to compare the partitions that it leads, unless it has done so since it first heard of
+    /// this run.
     Survey {
         /// Identifies the request.
         survey: u64,

@@ -18,7 +18,8 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use tokio::net::TcpStream;
 
-/// The silence after which a connection is probed, and the time between probes. Go's servers, such as Consul, use the same.
+/// The silence after which a connection is probed, and the time between probes. Go's servers, such as Consul,
+/// use the same.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// How long an address may take to connect before the next one is tried too (RFC 8305, section 5).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
@@ -69,14 +70,16 @@ pub async fn connect_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Makes a connection send small writes at once, and probes while it is idle, so that no NAT or load balancer forgets it.
+/// Makes a connection send small writes at once, and probes while it is idle, so that no NAT or load balancer
+/// forgets it.
 pub fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream)
         .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE).with_interval(KEEP_ALIVE))
 }
 
-/// Ends a connection whose data stays unacknowledged for `timeout`, even after it is closed. Only Linux can do that.
+/// Ends a connection whose data stays unacknowledged for `timeout`, even after it is closed. Only Linux can
+/// do that.
 ///
 /// The Rust client also runs where the crate `platform` does not compile.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "there is no such option"))]
@@ -86,8 +89,8 @@ pub fn limit_retransmissions(stream: &TcpStream, timeout: Duration) -> io::Resul
     Ok(())
 }
 
-/// Starts `attempts` in order: the next one after a failure, or after `delay`. Returns the first success, or else all errors.
-/// Unlike a short timeout, this succeeds when every attempt is slow.
+/// Starts `attempts` in order: the next one after a failure, or after `delay`. Returns the first success, or
+/// else all errors. Unlike a short timeout, this succeeds when every attempt is slow.
 pub async fn first_success<T, E>(
     delay: Duration,
     attempts: Vec<impl Future<Output = Result<T, E>>>,

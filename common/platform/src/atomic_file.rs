@@ -18,8 +18,8 @@ pub const PRIVATE_MODE: u32 = 0o600;
 pub enum Readers {
     /// Only the user of this process, whatever was at the path before.
     OnlyOwner,
-    /// Those of the file that is replaced, because a node that reads it may run as another user. The file keeps its owner, group,
-    /// mode and ACL, and a symbolic link to it stays a link.
+    /// Those of the file that is replaced, because a node that reads it may run as another user. The file
+    /// keeps its owner, group, mode and ACL, and a symbolic link to it stays a link.
     Unchanged {
         /// The mode of a file that does not exist yet, before the umask is applied.
         new_mode: u32,
@@ -43,7 +43,8 @@ pub fn write(path: &Path, contents: &[u8], readers: Readers) -> io::Result<()> {
     if let Some(old) = old {
         let metadata = old.metadata()?;
         fchown(new.as_file(), Some(metadata.uid()), Some(metadata.gid()))?;
-        // With an ACL, the group bits of the mode are its mask. Set first, they would open the file to the whole group.
+        // With an ACL, the group bits of the mode are its mask. Set first, they would open the file to the
+        // whole group.
         crate::copy_acl(&old, new.as_file())?;
         new.as_file().set_permissions(metadata.permissions())?;
     }
@@ -55,7 +56,8 @@ pub fn write(path: &Path, contents: &[u8], readers: Readers) -> io::Result<()> {
 
 /// Makes the name of a new or renamed file durable, by syncing its directory.
 pub fn sync_name(path: &Path) -> io::Result<()> {
-    // A drop box cannot be opened, and some network file systems cannot sync a directory. The file is in place all the same.
+    // A drop box cannot be opened, and some network file systems cannot sync a directory. The file is in
+    // place all the same.
     let impossible = [ErrorKind::PermissionDenied, ErrorKind::InvalidInput, ErrorKind::Unsupported];
     match File::open(directory_of(path)).and_then(|directory| directory.sync_all()) {
         Err(error) if impossible.contains(&error.kind()) => Ok(()),

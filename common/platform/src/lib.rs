@@ -23,7 +23,8 @@ pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
 
-/// Whether the program was built with cargo's `dev` profile, which keeps debug assertions on only for this crate.
+/// Whether the program was built with cargo's `dev` profile, which keeps debug assertions on only for this
+/// crate.
 pub const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 
 /// The wall clock, in milliseconds since the Unix epoch. It can be wrong, and it can go back.

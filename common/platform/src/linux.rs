@@ -38,7 +38,8 @@ pub const POWER_FAILURE_SIGNAL: Option<i32> = Some(Signal::POWER.as_raw());
 
 /// The other signals that only this system has, and that end a process by default.
 ///
-/// The C library reserves the first real-time signals. Container managers send SIGRTMIN+3 to stop a container.
+/// The C library reserves the first real-time signals. Container managers send SIGRTMIN+3 to stop a
+/// container.
 pub fn other_fatal_signals() -> Vec<i32> {
     [Signal::STKFLT.as_raw()].into_iter().chain(35..=64).collect()
 }
@@ -56,7 +57,8 @@ pub fn ignored_signals(numbers: &[i32]) -> Vec<i32> {
     numbers.iter().copied().filter(|number| bit(*number) == Some(1)).collect()
 }
 
-/// Whether a signal that a terminal can send, and that has this `si_code`, came from the terminal and not from a process.
+/// Whether a signal that a terminal can send, and that has this `si_code`, came from the terminal and not
+/// from a process.
 pub fn is_from_terminal(signal_code: i32) -> bool {
     const SI_KERNEL: i32 = 0x80;
     signal_code == SI_KERNEL
@@ -125,7 +127,8 @@ pub fn die_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
-/// Ends a TCP connection whose data stays unacknowledged, or unsent because the receiver does not read, for `timeout`.
+/// Ends a TCP connection whose data stays unacknowledged, or unsent because the receiver does not read, for
+/// `timeout`.
 pub fn set_send_timeout(socket: &impl AsFd, timeout: Duration) -> io::Result<()> {
     SockRef::from(socket).set_tcp_user_timeout(Some(timeout))
 }
@@ -135,7 +138,8 @@ pub fn limit_unsent(socket: &impl AsFd, bytes: u32) -> io::Result<()> {
     SockRef::from(socket).set_tcp_notsent_lowat(bytes)
 }
 
-/// Sends so that no later write is appended to the same segment, which would evade [`limit_unsent`] by up to 64 KiB.
+/// Sends so that no later write is appended to the same segment, which would evade [`limit_unsent`] by up to
+/// 64 KiB.
 pub fn send_unmerged(socket: &impl AsFd, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
     let flags = rustix::net::SendFlags::EOR | rustix::net::SendFlags::NOSIGNAL;
     SockRef::from(socket).send_vectored_with_flags(parts, flags.bits().cast_signed())
@@ -165,8 +169,8 @@ pub fn interface_index(name: &str) -> Option<u32> {
     name_to_index(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).ok()?, name).ok()
 }
 
-/// Extends a file to `size`, and reserves its space without writing it. Returns false, and changes nothing, if the file
-/// system cannot do that.
+/// Extends a file to `size`, and reserves its space without writing it. Returns false, and changes nothing,
+/// if the file system cannot do that.
 pub fn preallocate(file: &File, size: u64) -> io::Result<bool> {
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), 0, size)) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
@@ -189,7 +193,8 @@ pub fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
     }
 }
 
-/// Whether something is mounted at this absolute path. A bind mount counts, although it may have the device of its parent.
+/// Whether something is mounted at this absolute path. A bind mount counts, although it may have the device
+/// of its parent.
 pub fn is_mount_point(path: &Path) -> bool {
     let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let is_at_path = |line: &str| line.split(' ').nth(4).is_some_and(|at| Path::new(at) == path);

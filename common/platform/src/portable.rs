@@ -48,13 +48,14 @@ pub fn ignored_signals(numbers: &[i32]) -> Vec<i32> {
     numbers.iter().copied().filter(|number| !caught.lines().any(|line| line.parse() == Ok(*number))).collect()
 }
 
-/// Whether a signal that a terminal can send came from the terminal. The sender is unknown, so that is assumed while this
-/// process is in a terminal's foreground.
+/// Whether a signal that a terminal can send came from the terminal. The sender is unknown, so that is
+/// assumed while this process is in a terminal's foreground.
 pub fn is_from_terminal(_signal_code: i32) -> bool {
     File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
 }
 
-/// The time since boot. All processes share this clock, and on macOS it keeps running while the machine sleeps.
+/// The time since boot. All processes share this clock, and on macOS it keeps running while the machine
+/// sleeps.
 pub fn uptime() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
 }
@@ -114,8 +115,8 @@ fn number_from(program: &str, arguments: &[&str]) -> Option<u64> {
     output_of(program, arguments)?.parse().ok()
 }
 
-/// Raises the limit on open files as far as every version of macOS allows. Its hard limit is usually infinite, which is not
-/// a valid soft limit.
+/// Raises the limit on open files as far as every version of macOS allows. Its hard limit is usually
+/// infinite, which is not a valid soft limit.
 pub fn raise_open_files_limit() {
     const OPEN_MAX: u64 = 10_240;
     let files = getrlimit(Resource::Nofile);

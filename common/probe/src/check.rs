@@ -21,7 +21,8 @@ pub struct Outcome {
     pub status: Status,
     /// What happened. It is not empty. The start of an HTTP body follows on a second line.
     pub output: String,
-    /// Whether the result certainly comes from the target. Otherwise the fault may lie with this machine or the network.
+    /// Whether the result certainly comes from the target. Otherwise the fault may lie with this machine or
+    /// the network.
     pub has_response: bool,
     /// The request for which an HTTP redirect asks.
     pub redirect: Option<Box<HealthCheck>>,
@@ -171,7 +172,8 @@ impl HealthCheck {
         self.call(connect, timeout).await.unwrap_or_else(|cause| Outcome::no_response(&cause))
     }
 
-    /// The request that follows a redirect. The headers may have credentials, so they go to no other host, and do not leave TLS.
+    /// The request that follows a redirect. The headers may have credentials, so they go to no other host,
+    /// and do not leave TLS.
     fn redirected(&self, status: StatusCode, location: &str) -> Option<HealthCheck> {
         let url = Url::parse(&self.url).ok()?.join(location).ok()?;
         let mut next =

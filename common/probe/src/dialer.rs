@@ -98,7 +98,8 @@ impl Dialer {
         Dialer { own_ip, ca_file, trust: Mutex::default() }
     }
 
-    /// Runs a check once, and follows its redirects. If a host is a name, it first waits for one of the `lookups`.
+    /// Runs a check once, and follows its redirects. If a host is a name, it first waits for one of the
+    /// `lookups`.
     pub async fn run(&self, definition: &ProbeDefinition, lookups: &Arc<Semaphore>) -> Outcome {
         let mut check = match validate(definition) {
             Ok(check) => check,

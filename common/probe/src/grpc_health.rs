@@ -15,7 +15,8 @@ use tonic_health::pb::health_client::HealthClient;
 
 const RESPONSE_BYTES_MAX: u16 = u16::MAX;
 
-/// Succeeds if the server reports `service` as serving. The empty name stands for the whole server. It has no timeout of its own.
+/// Succeeds if the server reports `service` as serving. The empty name stands for the whole server. It has no
+/// timeout of its own.
 pub(super) async fn check(stream: MaybeTlsStream, origin: Uri, service: &str) -> Result<(), String> {
     let (sender, connection) = Builder::new(TokioExecutor::new())
         .initial_connection_window_size(u32::from(RESPONSE_BYTES_MAX))

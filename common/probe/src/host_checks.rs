@@ -21,7 +21,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 const THIS_HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// The most concurrent runs of critical checks, and of the others. Targets that never answer then delay no healthy ones.
+/// The most concurrent runs of critical checks, and of the others. Targets that never answer then delay no
+/// healthy ones.
 const RUNS_MAX: usize = 256;
 /// The most concurrent scripts of each of those groups.
 const SCRIPTS_MAX: usize = 16;

@@ -67,7 +67,8 @@ pub async fn send(
 }
 
 impl Response {
-    /// Reads the body to its end, so that the server sees no broken pipe, and returns the first `bytes_max` bytes.
+    /// Reads the body to its end, so that the server sees no broken pipe, and returns the first `bytes_max`
+    /// bytes.
     pub async fn body(mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut kept = Vec::new();
         while self.read_into(&mut kept).await? {
@@ -86,7 +87,8 @@ impl Response {
     }
 }
 
-/// Unwraps the transport's error, which hyper's message omits, in a form that [`tls::explain`] still recognises.
+/// Unwraps the transport's error, which hyper's message omits, in a form that [`tls::explain`] still
+/// recognises.
 fn io_error(e: hyper::Error) -> io::Error {
     if e.is_parse() {
         return io::Error::other(format!("the response is not HTTP: {e}"));
@@ -100,8 +102,8 @@ fn io_error(e: hyper::Error) -> io::Error {
     }
 }
 
-/// Delays reading until the request is being written. Minimal servers such as `nc -l` answer as soon as they accept, and
-/// hyper fails on a response that arrives before its request.
+/// Delays reading until the request is being written. Minimal servers such as `nc -l` answer as soon as they
+/// accept, and hyper fails on a response that arrives before its request.
 struct WriteFirst<S> {
     stream: S,
     has_written: bool,

@@ -11,7 +11,8 @@ use rcgen::{
 use time::OffsetDateTime;
 use tls::{CertificateDer, Error, Identity, SECRET_AUTHORITY_PREFIX};
 
-/// A certificate is valid for this long before and after it is issued. Some clients refuse a validity of much more than a year.
+/// A certificate is valid for this long before and after it is issued. Some clients refuse a validity of much
+/// more than a year.
 const VALIDITY_S: i64 = 180 * 86_400;
 
 /// Who presents a certificate.

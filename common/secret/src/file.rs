@@ -36,7 +36,8 @@ impl fmt::Debug for SecretFile {
 }
 
 impl SecretFile {
-    /// Reads a file or a variable. Spaces and commas separate secrets too, because many tools allow no line break in a variable.
+    /// Reads a file or a variable. Spaces and commas separate secrets too, because many tools allow no line
+    /// break in a variable.
     pub fn parse(text: &str) -> Result<SecretFile, String> {
         let mut file = SecretFile { secrets: Vec::new(), retired: Vec::new(), comments: String::new() };
         for (index, line) in text.lines().enumerate() {

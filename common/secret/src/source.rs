@@ -110,8 +110,8 @@ impl LoadedSecrets {
         Arc::clone(&self.current.read())
     }
 
-    /// Reads the file again for a command, and returns its last valid version. A command that was idle may have missed a whole
-    /// rotation, so the versions need not have a secret in common.
+    /// Reads the file again for a command, and returns its last valid version. A command that was idle may
+    /// have missed a whole rotation, so the versions need not have a secret in common.
     pub fn latest(&self) -> Arc<SecretFile> {
         if let Some(Ok(new)) = self.path.as_deref().map(read) {
             *self.current.write() = Arc::new(new);

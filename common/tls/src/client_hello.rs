@@ -17,7 +17,8 @@ pub const JOINING_PROTOCOL: &str = "kvnode-joining";
 /// Enough for a hello with post-quantum keys.
 const HELLO_BYTES_MAX: usize = 4096;
 
-/// Whether the TLS handshake that begins on this connection may come from a ring's member. Only peeks at the socket.
+/// Whether the TLS handshake that begins on this connection may come from a ring's member. Only peeks at the
+/// socket.
 pub async fn may_be_member(socket: &TcpStream) -> io::Result<bool> {
     let (mut received, mut acceptor) = (vec![0; HELLO_BYTES_MAX], Acceptor::default());
     let count = socket.peek(&mut received).await?;

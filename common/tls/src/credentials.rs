@@ -24,7 +24,8 @@ static CLIENT_VERSIONS: Versions = &[&TLS13, &TLS12];
 #[derive(Clone, Debug)]
 pub struct Credentials {
     roots: Arc<RootCertStore>,
-    /// Those of `roots` that belong to a ring's secrets. They issue server certificates only to that ring's nodes.
+    /// Those of `roots` that belong to a ring's secrets. They issue server certificates only to that ring's
+    /// nodes.
     secret_roots: Option<Arc<RootCertStore>>,
     /// The certificates in the CA file.
     named: Arc<[CertificateDer<'static>]>,
@@ -58,7 +59,8 @@ pub struct PeerChain {
 pub struct Expiry {
     /// The first of its own certificate and the intermediate ones that it presents.
     pub own_s: Option<i64>,
-    /// The trusted CA that issued them. If that CA was renewed under its name, the last of its certificates counts.
+    /// The trusted CA that issued them. If that CA was renewed under its name, the last of its certificates
+    /// counts.
     pub authority_s: Option<i64>,
 }
 
@@ -112,7 +114,8 @@ impl Credentials {
         })
     }
 
-    /// Adds the CAs of a ring's secrets, and the certificate that was issued from one. A certificate from a file stays the default.
+    /// Adds the CAs of a ring's secrets, and the certificate that was issued from one. A certificate from a
+    /// file stays the default.
     pub fn with_secret(mut self, secret: &SecretCertificates) -> Result<Credentials, Error> {
         let roots = root_store(&secret.authorities)?;
         Arc::make_mut(&mut self.roots).extend(roots.roots.iter().cloned());
@@ -142,7 +145,8 @@ impl Credentials {
             })
     }
 
-    /// Credentials that present no certificate. They trust the CAs of `base`, and those of `further` that can be parsed.
+    /// Credentials that present no certificate. They trust the CAs of `base`, and those of `further` that can
+    /// be parsed.
     pub fn anonymous(
         base: Option<&Credentials>,
         further: Vec<CertificateDer<'static>>,
@@ -223,8 +227,8 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// A client configuration that verifies the server's host name, unless a ring's secret has issued its certificate.
-    /// `protocols` are offered through ALPN.
+    /// A client configuration that verifies the server's host name, unless a ring's secret has issued its
+    /// certificate. `protocols` are offered through ALPN.
     pub fn to_server(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let verifier = verifier.build().map_err(other)?;
@@ -232,8 +236,8 @@ impl Credentials {
         self.client_config(ServerPolicy::Host(verifier, of_secret), protocols)
     }
 
-    /// A client configuration for other software than kvnode. It verifies the host name, and like OpenSSL also accepts a server that
-    /// presents one of the CA file's own certificates.
+    /// A client configuration for other software than kvnode. It verifies the host name, and like OpenSSL
+    /// also accepts a server that presents one of the CA file's own certificates.
     pub fn to_server_or_self_signed(&self, protocols: &[&str]) -> Result<Arc<ClientConfig>, Error> {
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let policy = ServerPolicy::HostOrNamed(verifier.build().map_err(other)?, Arc::clone(&self.named));

@@ -33,7 +33,8 @@ pub(crate) async fn diagnosed<T>(handshake: impl Future<Output = T>) -> (T, Opti
     DIAGNOSIS.scope(Cell::new(None), run).await
 }
 
-/// Why a chain was rejected with `e`. `owner` is what its first certificate is called, and `trusted` has the subjects of the CAs.
+/// Why a chain was rejected with `e`. `owner` is what its first certificate is called, and `trusted` has the
+/// subjects of the CAs.
 pub(crate) fn diagnose(
     e: &rustls::Error,
     end_entity: &CertificateDer<'_>,
@@ -109,8 +110,8 @@ pub(crate) enum ServerPolicy {
     /// The server with the host name, which may also present one of these certificates although it is a CA's.
     HostOrNamed(Arc<WebPkiServerVerifier>, Arc<[CertificateDer<'static>]>),
     Node(NodeVerifier),
-    /// Any server, for health checks whose owner has asked for that. A signature by an unverified key proves nothing, so that is
-    /// not checked either.
+    /// Any server, for health checks whose owner has asked for that. A signature by an unverified key proves
+    /// nothing, so that is not checked either.
     Unverified,
 }
 

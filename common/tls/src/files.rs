@@ -51,7 +51,8 @@ impl Files {
         self.load_from(&self.contents()?)
     }
 
-    /// Like [`Files::load`], with the certificates of a secret or a credential. If there are any, no file is needed.
+    /// Like [`Files::load`], with the certificates of a secret or a credential. If there are any, no file is
+    /// needed.
     pub fn load_with(&self, secret: &SecretCertificates) -> Result<Credentials, Error> {
         if secret.authorities.is_empty() {
             return self.load();

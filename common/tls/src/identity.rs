@@ -19,7 +19,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Pairs a chain with its private key, and checks that they match. `parsed` is the chain's first certificate.
+    /// Pairs a chain with its private key, and checks that they match. `parsed` is the chain's first
+    /// certificate.
     pub(crate) fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,

@@ -27,7 +27,8 @@ pub enum LineError {
     Newer,
 }
 
-/// Whether the text starts like a line of this kind. A file name or a token that merely starts with the same words does not.
+/// Whether the text starts like a line of this kind. A file name or a token that merely starts with the same
+/// words does not.
 pub fn is_of_kind(text: &str, kind: &str) -> bool {
     const FIELDS_CHARS_MIN: usize = 40;
     text.strip_prefix(kind)

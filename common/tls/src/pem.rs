@@ -11,8 +11,8 @@ pub fn certificate_pem(der: &[u8]) -> String {
 
 /// The text of a PEM file, with one marker or line of base64 on each line.
 ///
-/// PEM is ASCII, so whatever is not is a byte order mark, the padding of UTF-16, or part of a comment. Dropping that also reads a
-/// bundle of files that each have their own mark and encoding.
+/// PEM is ASCII, so whatever is not is a byte order mark, the padding of UTF-16, or part of a comment.
+/// Dropping that also reads a bundle of files that each have their own mark and encoding.
 pub fn pem_text(bytes: &[u8]) -> String {
     let ascii: String = bytes.iter().filter(|b| matches!(b, 1..=0x7f)).map(|b| char::from(*b)).collect();
     // A file without a final line break was joined to the next one.

@@ -9,8 +9,8 @@ use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use x509_parser::prelude::{FromDer, X509Name};
 
-/// A client that trusts a ring's secret offers this through ALPN, besides its real protocol. It is never negotiated. The server
-/// name cannot carry this wish, because proxies route by it.
+/// A client that trusts a ring's secret offers this through ALPN, besides its real protocol. It is never
+/// negotiated. The server name cannot carry this wish, because proxies route by it.
 pub(crate) const SECRET_PROTOCOL: &str = "kvnode-secret";
 
 /// The certificates of a node's client port.
@@ -43,8 +43,8 @@ impl ResolvesServerCert for ServerCertificates {
     }
 }
 
-/// A client certificate that only the servers get that trust its issuer. Another server would end the handshake, although it may
-/// need no certificate.
+/// A client certificate that only the servers get that trust its issuer. Another server would end the
+/// handshake, although it may need no certificate.
 #[derive(Debug)]
 pub(crate) struct WhereTrusted(pub(crate) Identity);
 

@@ -53,8 +53,8 @@ impl MaybeTlsStream {
         }
     }
 
-    /// Ready when the next read would return end of file or fail. Consumes nothing, and registers no waker while there is unread
-    /// data.
+    /// Ready when the next read would return end of file or fail. Consumes nothing, and registers no waker
+    /// while there is unread data.
     pub fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let available = match self {
             MaybeTlsStream::Plain(socket) => socket.poll_peek(context, &mut ReadBuf::new(&mut [0])),

@@ -4,7 +4,8 @@ use crate::line::{self, CREDENTIAL, LineError};
 use errors::text::trimmed;
 use rustls::pki_types::CertificateDer;
 
-/// All that a client needs to trust a ring and to log in. It does not implement `Debug`, so that it cannot be logged.
+/// All that a client needs to trust a ring and to log in. It does not implement `Debug`, so that it cannot be
+/// logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UserCredential {
     /// The user's token.
@@ -14,8 +15,9 @@ pub struct UserCredential {
 }
 
 impl UserCredential {
-    /// Reads a credential or a plain token, which may have quotes around it. It refuses a ring's secret, which must never be sent.
-    /// Text that contains a credential is never taken for a plain token, because that would be sent without TLS.
+    /// Reads a credential or a plain token, which may have quotes around it. It refuses a ring's secret,
+    /// which must never be sent. Text that contains a credential is never taken for a plain token, because
+    /// that would be sent without TLS.
     pub fn parse(text: &str) -> Result<UserCredential, String> {
         let text = trimmed(text);
         if line::contains_secret(text) {

@@ -85,10 +85,12 @@ impl ForcedRecovery {
         self.pending.as_ref().map(|pending| pending.survey.deadline)
     }
 
-    /// Evaluates the survey, orders the recovery of each partition without a quorum, and replies with the report.
+    /// Evaluates the survey, orders the recovery of each partition without a quorum, and replies with the
+    /// report.
     fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(PendingRecovery { request, is_dry_run, survey }) = self.pending.take() else { return };
-        // `survey.awaited` has all members that have not replied. `absent` has only nodes that could return with their votes.
+        // `survey.awaited` has all members that have not replied. `absent` has only nodes that could return
+        // with their votes.
         let absent = silent_durable_members(ctx, &survey);
         // Invariant 3: while such a member could return, the command only reports what it would do.
         let is_dry_run = is_dry_run || !absent.is_empty();
@@ -116,8 +118,8 @@ impl ForcedRecovery {
             if !survey.in_step(id).all(|is_in_step| is_in_step) {
                 report.out_of_step.push(id);
             }
-            // The latest membership wins, and then the most recent log. The node's id breaks ties, so that every coordinator
-            // picks the same replica.
+            // The latest membership wins, and then the most recent log. The node's id breaks ties, so that
+            // every coordinator picks the same replica.
             let best = survey
                 .replicas(id)
                 .iter()
@@ -129,8 +131,8 @@ impl ForcedRecovery {
             if is_dry_run {
                 continue;
             }
-            // Without a surviving replica, the partition restarts at a node that should hold it. That node must have replied:
-            // one that has just failed is still listed, and would never get the command.
+            // Without a surviving replica, the partition restarts at a node that should hold it. That node
+            // must have replied: one that has just failed is still listed, and would never get the command.
             let replacement = || ctx.target_members(id).into_iter().find(|n| !survey.awaited.contains(&n.id));
             let to = best.map(|(n, _)| *n).or_else(replacement);
             let Some(to) = to else {
@@ -150,8 +152,9 @@ impl ForcedRecovery {
     }
 }
 
-/// The durable nodes that have neither replied nor been removed, if any partition lacks a quorum. That includes nodes outside
-/// the partition's latest reported membership, because they may be in a later one that no survivor knows of.
+/// The durable nodes that have neither replied nor been removed, if any partition lacks a quorum. That
+/// includes nodes outside the partition's latest reported membership, because they may be in a later one that
+/// no survivor knows of.
 fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
     let mut silent = BTreeMap::new();
     for partition in ctx.partitions.all().filter(|partition| !survey.can_continue(*partition)) {
@@ -169,8 +172,9 @@ fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
     silent.into_values().collect()
 }
 
-/// Restarts a partition with this node as its only member, unless the command is stale. `lost_membership` is the log index of
-/// the latest membership that the survey has found. If this node has a later one, the partition has moved on since.
+/// Restarts a partition with this node as its only member, unless the command is stale. `lost_membership` is
+/// the log index of the latest membership that the survey has found. If this node has a later one, the
+/// partition has moved on since.
 pub(crate) fn recover_partition(
     ctx: &mut Context,
     replicas: &mut Replicas,

@@ -27,7 +27,8 @@ pub(crate) struct LayoutRecord {
 }
 
 impl LayoutRecord {
-    /// The record in the result of [`read`], or in that of a [`LayoutRecord::replace`] that has not succeeded.
+    /// The record in the result of [`read`], or in that of a [`LayoutRecord::replace`] that has not
+    /// succeeded.
     pub(crate) fn in_result(result: &TxnResult) -> LayoutRecord {
         let item = match result.results.first() {
             Some(TxnOpResult::Range(range)) => range.items.first(),
@@ -74,8 +75,8 @@ pub(crate) fn read() -> GatewayOp {
     GatewayOp::Query(Key::new(RING_COLLECTION), Query::Txn(Box::new(txn)))
 }
 
-/// Makes this node use the layout in its own replica of the record, if it has one. Nodes normally learn a new layout from the
-/// node that has written it, but that node may have failed right after the write.
+/// Makes this node use the layout in its own replica of the record, if it has one. Nodes normally learn a new
+/// layout from the node that has written it, but that node may have failed right after the write.
 pub(crate) fn adopt_applied(ctx: &mut Context, replicas: &Replicas) {
     let value = replicas.get(partition(ctx)).and_then(|p| p.records.collections().layout_record());
     if let Some(layout) = value.as_ref().and_then(decode) {

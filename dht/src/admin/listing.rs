@@ -36,7 +36,8 @@ struct PendingListing {
     deadline: Time,
     awaited: BTreeSet<NodeId>,
     listed: CollectionListing,
-    /// The operations per second on each collection. Each member counts those of its own clients, so this is their sum.
+    /// The operations per second on each collection. Each member counts those of its own clients, so this is
+    /// their sum.
     rates: BTreeMap<Key, u64>,
 }
 
@@ -44,8 +45,8 @@ impl PendingListing {
     fn reply(self, ctx: &mut Context) {
         let mut listed = self.listed;
         listed.is_complete &= self.awaited.is_empty();
-        // During a change of leader, two members may report the same collection. The report with the highest revision stays,
-        // and among equals one that names a leader.
+        // During a change of leader, two members may report the same collection. The report with the highest
+        // revision stays, and among equals one that names a leader.
         let rank = |c: &CollectionSummary| (c.revision, c.leader.is_some());
         listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(rank(b).cmp(&rank(a))));
         listed.collections.dedup_by(|a, b| a.name == b.name);
@@ -66,8 +67,8 @@ pub(crate) struct Listings {
 pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &CollectionRates) -> LocalCollections {
     let mut listed = CollectionListing { collections: Vec::new(), is_complete: true };
     let mut name_bytes = 0;
-    // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
-    // collections.
+    // During an election there is no leader, and a listing that claimed to be complete would miss the
+    // partition's collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.member(leader.id).is_live());
     // A former leader reports too, because its successor may have replied before it was elected.
     let reported = replicas.iter().filter(|p| {
@@ -87,8 +88,9 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
 }
 
 impl Listings {
-    /// Starts a listing from this node's own part, `local`. `has_quorums` says whether all partitions have a quorum. If not, a
-    /// collection may be known only to members that are down, and the listing counts as incomplete.
+    /// Starts a listing from this node's own part, `local`. `has_quorums` says whether all partitions have a
+    /// quorum. If not, a collection may be known only to members that are down, and the listing counts as
+    /// incomplete.
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,

@@ -52,8 +52,8 @@ impl CollectionRates {
         }
     }
 
-    /// Counts a range read. A count of a single key is left out, because that is how the server reads a collection's revision
-    /// for itself.
+    /// Counts a range read. A count of a single key is left out, because that is how the server reads a
+    /// collection's revision for itself.
     pub(crate) fn count_range(&mut self, name: &Key, range: &RangeQuery) {
         let reads_only_revision =
             range.projection == Projection::Count && range.span.until == RangeEnd::SingleKey;

@@ -36,8 +36,8 @@ use messages::api::{Event, Phase, RemoveOutcome, Reply, RequestId};
 use ring::members::{Member, MemberState};
 use ring::{NodeId, NodeKind, NodeRef};
 
-/// How long a removal stays pending after enough other members have returned. When a network heals, its members do not all
-/// make contact at once.
+/// How long a removal stays pending after enough other members have returned. When a network heals, its
+/// members do not all make contact at once.
 const CONTACT_GRACE: Duration = Duration::from_secs(10);
 /// The most surveys at once. Further removals are pending until the next periodic one.
 const SURVEYS_MAX: usize = 8;
@@ -119,8 +119,8 @@ fn conclude(ctx: &mut Context, replicas: &mut Replicas, survey: &Survey, command
     ctx.reply(request, Reply::Removed(outcome));
 }
 
-/// Whether a survey could show a majority that this node does not know of. That is so if the doubt comes only from replaced
-/// members (invariant 4), or from partitions of which this node has no replica.
+/// Whether a survey could show a majority that this node does not know of. That is so if the doubt comes only
+/// from replaced members (invariant 4), or from partitions of which this node has no replica.
 fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
     matches!(ctx.phase, Phase::Member | Phase::Leaving)
         && may_lack_majority(ctx, replicas)
@@ -129,7 +129,8 @@ fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
 
 /// Removes a node, unless it is still in contact. With `lacks_majority`, the removal only becomes pending.
 fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority: bool) -> RemoveOutcome {
-    // Only a node that is in a ring can remove another. A `Held` one is, although it takes no part in its partitions yet.
+    // Only a node that is in a ring can remove another. A `Held` one is, although it takes no part in its
+    // partitions yet.
     if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
     }
@@ -141,17 +142,19 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
     }
     let node = match ctx.members.get(id) {
         Some(m) if m.info.state == MemberState::Left => return RemoveOutcome::AlreadyGone,
-        // A member that others have declared dead may still be in contact with this node, so it must also have been silent
-        // here.
+        // A member that others have declared dead may still be in contact with this node, so it must also
+        // have been silent here.
         Some(m) if m.is_in_ring() || ctx.now.since(m.last_contact) < ctx.timeout(Timing::Death(id)) => {
             return RemoveOutcome::IsLive(m.info.node);
         }
         Some(m) => Some(m.info.node),
-        // The member table forgets dead nodes that had no disk, but a partition without a quorum still lists them as members.
+        // The member table forgets dead nodes that had no disk, but a partition without a quorum still lists
+        // them as members.
         None => replicas.iter().flat_map(|p| &p.log.members().nodes).find(|n| n.id == id).copied(),
     };
     let Some(node) = node else { return RemoveOutcome::Unknown };
-    // A node that is already proved dead cannot be voting in another half of the ring, so its removal needs no majority.
+    // A node that is already proved dead cannot be voting in another half of the ring, so its removal needs
+    // no majority.
     if !ctx.process.is_dead(id) && lacks_majority {
         let removal = PendingRemoval { node, requested_at: ctx.now, outvoted_at: ctx.now };
         ctx.peers.pending_removals.insert(id, removal);
@@ -161,8 +164,8 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
     RemoveOutcome::Removed(node)
 }
 
-/// Whether this node may lack a majority, as far as it knows without a survey. A partition without a local replica is always in
-/// doubt.
+/// Whether this node may lack a majority, as far as it knows without a survey. A partition without a local
+/// replica is always in doubt.
 fn may_lack_majority(ctx: &Context, replicas: &Replicas) -> bool {
     seems_outvoted(ctx, replicas, ReplacedMembers::Counted) || lacks_replicas(ctx, replicas)
 }
@@ -173,15 +176,15 @@ fn may_lack_majority_after(ctx: &Context, replicas: &Replicas, survey: &Survey) 
     if memberships.any(|members| is_half_unreachable(ctx, &members.nodes)) {
         return true;
     }
-    // If a quorum has confirmed each partition's members, the check above was on current ones. Replaced members then need not
-    // count in the estimate (invariant 4).
+    // If a quorum has confirmed each partition's members, the check above was on current ones. Replaced
+    // members then need not count in the estimate (invariant 4).
     let has_all_quorums = ctx.partitions.all().all(|id| survey.has_quorum(id));
     let replaced = if has_all_quorums { ReplacedMembers::Ignored } else { ReplacedMembers::Counted };
     seems_outvoted(ctx, replicas, replaced)
 }
 
-/// Whether only other nodes know the members of some partition. For example, a node that has joined one half of a split
-/// partition gets no replica of it.
+/// Whether only other nodes know the members of some partition. For example, a node that has joined one half
+/// of a split partition gets no replica of it.
 fn lacks_replicas(ctx: &Context, replicas: &Replicas) -> bool {
     ctx.partitions.all().any(|id| replicas.get(id).is_none())
 }
@@ -192,22 +195,22 @@ fn is_half_unreachable(ctx: &Context, nodes: &[NodeRef]) -> bool {
     unreachable > 0 && unreachable >= nodes.iter().filter(|n| ctx.member(n.id).is_live()).count()
 }
 
-/// Whether this node's own replicas and member table suggest that the unreachable members are at least half of some partition.
-/// Unlike [`may_lack_majority`], it estimates the members of a partition without a local replica. `replaced` affects only that
-/// estimate.
+/// Whether this node's own replicas and member table suggest that the unreachable members are at least half
+/// of some partition. Unlike [`may_lack_majority`], it estimates the members of a partition without a local
+/// replica. `replaced` affects only that estimate.
 fn seems_outvoted(ctx: &Context, replicas: &Replicas, replaced: ReplacedMembers) -> bool {
     let is_ignored = |id: NodeId| {
         replaced == ReplacedMembers::Ignored && ctx.members.get(id).is_some_and(Member::is_replaced)
     };
-    // The computed placement soon leaves out unreachable members, so it does not show who holds the partitions without a local
-    // replica. Any member may, except a gateway, which stores no data.
+    // The computed placement soon leaves out unreachable members, so it does not show who holds the
+    // partitions without a local replica. Any member may, except a gateway, which stores no data.
     let members = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
     let possible_holders: Vec<NodeId> =
         members.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
     let unreachable = possible_holders.iter().filter(|id| ctx.member(**id).is_missing()).count();
     let live = possible_holders.iter().filter(|id| ctx.member(**id).is_live()).count();
-    // For a partition without a local replica, the whole ring is the estimate: at least half of it is unreachable, and those
-    // nodes are enough to hold half of a partition's copies.
+    // For a partition without a local replica, the whole ring is the estimate: at least half of it is
+    // unreachable, and those nodes are enough to hold half of a partition's copies.
     let is_minority = unreachable >= live && 2 * unreachable >= ctx.copies();
     ctx.partitions.all().any(|id| match replicas.get(id) {
         Some(p) => is_half_unreachable(ctx, &p.log.members().nodes),
@@ -251,7 +254,7 @@ pub(crate) fn finalize(ctx: &mut Context, replicas: &mut Replicas) {
     for node in pending(ctx).collect::<Vec<_>>() {
         greetings::retire(ctx, replicas, node.id);
     }
-    // The recovery restarts a partition that has lost all replicas at a node that the placement chooses. So the placement has
-    // to drop the removed nodes first.
+    // The recovery restarts a partition that has lost all replicas at a node that the placement chooses. So
+    // the placement has to drop the removed nodes first.
     ctx.refresh_placement();
 }

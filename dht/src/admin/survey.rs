@@ -34,7 +34,8 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Sends the question to all live nodes, including this one. The caller evaluates the replies at `deadline` at the latest.
+    /// Sends the question to all live nodes, including this one. The caller evaluates the replies at
+    /// `deadline` at the latest.
     pub(super) fn begin(ctx: &mut Context) -> Survey {
         let id = ctx.next_id();
         let all: Vec<NodeRef> = ctx.members.in_ring().map(|m| m.node).collect();
@@ -73,11 +74,13 @@ impl Survey {
         self.replicas(id).iter().map(|(_, summary)| &summary.members).max_by_key(|m| m.index)
     }
 
-    /// Whether a quorum of the partition's newest membership has reported replicas that know this membership, or are about to.
+    /// Whether a quorum of the partition's newest membership has reported replicas that know this membership,
+    /// or are about to.
     pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
         self.newest_members(id).is_some_and(|members| {
-            // A join or a release is a new membership of the same nodes, and can fall between two replies at any time. A
-            // replica that is out of step may have passed the index of the release, and then never learns of it.
+            // A join or a release is a new membership of the same nodes, and can fall between two replies at
+            // any time. A replica that is out of step may have passed the index of the release, and then
+            // never learns of it.
             let knows = |s: &ReplicaSummary| {
                 s.members.index == members.index
                     || s.members.nodes == members.nodes && s.recency.0 != Ballot::SHARED
@@ -88,7 +91,8 @@ impl Survey {
         })
     }
 
-    /// For each reported replica of the partition's newest membership, whether it is in step with its shared log, if any.
+    /// For each reported replica of the partition's newest membership, whether it is in step with its shared
+    /// log, if any.
     pub(super) fn in_step(&self, id: PartitionId) -> impl Iterator<Item = bool> {
         let newest = self.newest_members(id).map(|members| members.index);
         let current = self.replicas(id).iter().filter(move |(_, s)| Some(s.members.index) == newest);
@@ -96,8 +100,8 @@ impl Survey {
         current.map(|(_, summary)| summary.recency.0 != Ballot::SHARED)
     }
 
-    /// Whether the partition can continue without a forced recovery. A quorum includes a replica that is in step, from
-    /// which the others catch up, unless an offline recovery has lost entries.
+    /// Whether the partition can continue without a forced recovery. A quorum includes a replica that is in
+    /// step, from which the others catch up, unless an offline recovery has lost entries.
     pub(super) fn can_continue(&self, id: PartitionId) -> bool {
         self.has_quorum(id) && self.in_step(id).any(|is_in_step| is_in_step)
     }
@@ -105,7 +109,8 @@ impl Survey {
 
 /// Replies to a survey with a summary of each local replica.
 ///
-/// The reply is one message. If a part of it could be lost, the asking node would conclude that those replicas do not exist.
+/// The reply is one message. If a part of it could be lost, the asking node would conclude that those
+/// replicas do not exist.
 pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey: u64) {
     let summarize = |p: &Partition| ReplicaSummary {
         partition: p.id,

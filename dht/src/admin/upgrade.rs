@@ -47,8 +47,8 @@ impl Upgrade {
         } else if self.pending.is_some() {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
-        // The revision numbers what this node says in its greetings. After a change, it greets every member until that member
-        // has acknowledged the new revision, and is then *up to date*.
+        // The revision numbers what this node says in its greetings. After a change, it greets every member
+        // until that member has acknowledged the new revision, and is then *up to date*.
         ctx.peers.revision += 1;
         let level_before = ctx.peers.feature_level;
         let deadline = ctx.now + ctx.timeout(Timing::AdminRound);
@@ -58,8 +58,8 @@ impl Upgrade {
         self.next_check = ctx.now;
     }
 
-    /// Waits until all members have answered or the round has timed out. Then raises the level and starts the second round, or
-    /// replies.
+    /// Waits until all members have answered or the round has timed out. Then raises the level and starts the
+    /// second round, or replies.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let Some(pending) = &mut self.pending else { return };
         if ctx.now < self.next_check {
@@ -94,12 +94,13 @@ impl Upgrade {
     }
 }
 
-/// Finds the obstacles among the members that are in the ring, and those that are down while a partition may still wait for
-/// them (`is_missed`). Any other member that is down is no obstacle: it stops if it returns with a release that lacks the
-/// level.
+/// Finds the obstacles among the members that are in the ring, and those that are down while a partition may
+/// still wait for them (`is_missed`). Any other member that is down is no obstacle: it stops if it returns
+/// with a release that lacks the level.
 fn obstacles(ctx: &Context, target: Level) -> Obstacles {
     if target == Level::OLDEST {
-        // The hold has asked the members. One that has since come within reach of only a relay may lack the ring's token.
+        // The hold has asked the members. One that has since come within reach of only a relay may lack the
+        // ring's token.
         let live = ctx.members.in_ring().map(|m| m.node);
         let silent = live.filter(|n| ctx.members.relay_to(n.id).is_some()).collect();
         return Obstacles { old: Vec::new(), silent };

@@ -164,7 +164,8 @@ impl Buffer {
         self.lanes.get(&partition).map_or(0, |lane| u32::try_from(lane.waiting).unwrap_or(u32::MAX))
     }
 
-    /// How many events each lane should get. A busy partition gets more, so that all are read about equally far in time.
+    /// How many events each lane should get. A busy partition gets more, so that all are read about equally
+    /// far in time.
     pub(super) fn room(&self) -> impl Iterator<Item = (PartitionId, u32)> {
         let count = |events: usize| u32::try_from(events).unwrap_or(u32::MAX);
         self.lanes.iter().map(move |(partition, lane)| {
@@ -316,8 +317,8 @@ impl Buffer {
         Ok(Unit { entries, whole, lacks_places: tx.is_some() && whole.is_none(), is_dropped, events, bytes })
     }
 
-    /// Fails if a transaction has to wait at one of its places, and otherwise returns whether it has any. A place that is
-    /// settled stays so, and is not checked again.
+    /// Fails if a transaction has to wait at one of its places, and otherwise returns whether it has any. A
+    /// place that is settled stays so, and is not checked again.
     fn check_places(&mut self, tx: TxId) -> Result<bool, Obstacle> {
         let Some(transaction) = self.transactions.get(&tx) else { return Ok(false) };
         let Some(unmet) = &transaction.unmet else { return Ok(false) };

@@ -1,5 +1,5 @@
-//! Runs an assembler on seeded logs of two-phase commits, joint entries and single writes. The feed is slow and
-//! uneven, the limits are small, and the watch resumes again and again.
+//! Runs an assembler on seeded logs of two-phase commits, joint entries and single writes. The feed is slow
+//! and uneven, the limits are small, and the watch resumes again and again.
 
 use super::*;
 use messages::key_watch::{EventKind, Progress};
@@ -49,7 +49,8 @@ struct Running {
     places: Option<Places>,
 }
 
-/// The logs, and what a checker knows of their transactions. An event has its transaction's number as its version.
+/// The logs, and what a checker knows of their transactions. An event has its transaction's number as its
+/// version.
 #[derive(Default)]
 struct Ring {
     /// For each entry, its watched events and the watermark after it.
@@ -209,7 +210,8 @@ impl Ring {
         })
     }
 
-    /// Answers a request as a feed may. Unless `is_prompt`, it leaves partitions out. Returns `None` if a feed would wait.
+    /// Answers a request as a feed may. Unless `is_prompt`, it leaves partitions out. Returns `None` if a
+    /// feed would wait.
     fn answer(&self, dice: &mut Dice, request: &KeyWatch, is_prompt: bool) -> Option<KeyChanges> {
         let is_whole = matches!(request.source, WatchSource::Transactions(_));
         let (mut position, mut events) = (request.position.clone().unwrap(), Vec::new());

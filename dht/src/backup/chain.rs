@@ -37,9 +37,9 @@ pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosit
     ChainPosition::decode(&position.0).filter(is_own).ok_or(BackupError::PositionInvalid)
 }
 
-/// Builds the present position from the partitions' reports. `repairs` has, for each leader, the id of the latest repair that
-/// it has heard of. Fails if `since` is given and does not lead to the present position, for example because it lacks one of
-/// those ids.
+/// Builds the present position from the partitions' reports. `repairs` has, for each leader, the id of the
+/// latest repair that it has heard of. Fails if `since` is given and does not lead to the present position,
+/// for example because it lacks one of those ids.
 fn next_position(
     ctx: &Context,
     since: Option<&ChainPosition>,
@@ -58,8 +58,9 @@ fn next_position(
     let position = ChainPosition::of(ring, &Vec::from_iter(partitions.values().copied()), repairs);
     match since {
         None => Ok(position),
-        // The new position keeps the ids of `since`, because the present reports may have fewer: a leader forgets its id in a
-        // restart. If a later leader reported that old id again, it would look like a new repair and break the chain.
+        // The new position keeps the ids of `since`, because the present reports may have fewer: a leader
+        // forgets its id in a restart. If a later leader reported that old id again, it would look like a new
+        // repair and break the chain.
         Some(since) if since.leads_to(&position) => {
             Ok(ChainPosition { repairs: since.repairs.clone(), ..position })
         }
@@ -67,7 +68,8 @@ fn next_position(
     }
 }
 
-/// The nodes that have pinned any partition, each with one of those partitions, to which a message for that node is addressed.
+/// The nodes that have pinned any partition, each with one of those partitions, to which a message for that
+/// node is addressed.
 fn holders(cut: &ChainCut) -> Holders {
     let with_first_partition = cut.nodes.iter().filter_map(|(node, pins)| {
         let (partition, _) = pins.partitions.first()?;
@@ -81,8 +83,8 @@ pub(super) fn release(ctx: &mut Context, gateway: &mut Gateway, cut: &ChainCut) 
     holders(cut).notify(ctx, gateway, &BackupOp::Release(cut.pin.backup));
 }
 
-/// Opens the stream from which the client reads a base, or a delta since a position. Its *sources* are the partitions that have
-/// something to read, each with the node that holds its pin.
+/// Opens the stream from which the client reads a base, or a delta since a position. Its *sources* are the
+/// partitions that have something to read, each with the node that holds its pin.
 pub(super) fn open(
     ctx: &Context,
     streams: &mut Streams,
@@ -109,7 +111,8 @@ pub(super) fn open(
     } else {
         let mut sources = EntrySources::default();
         for (partition, (node, progress)) in pins {
-            // A partition without entries can still have a committed write that is stored only in a transaction's lock.
+            // A partition without entries can still have a committed write that is stored only in a
+            // transaction's lock.
             if progress.entries > 0 || progress.mark.has_write_locks() {
                 sources.add(partition, node, progress.mark.index, Vec::new());
             }
@@ -127,11 +130,12 @@ pub(super) fn open(
     })
 }
 
-/// Begins a probe: asks every leader where its partition stands, unless a replica on this node already shows a change.
+/// Begins a probe: asks every leader where its partition stands, unless a replica on this node already shows
+/// a change.
 pub(super) fn probe(ctx: &Context, replicas: &Replicas, since: ChainPosition) -> Next {
     let has_changed = replicas.iter().any(|replica| {
-        // `changed` is the index after which no entry has changed clients' data. A follower's word is enough for "changed",
-        // since a wrong answer only costs a delta. The invariant restricts just "unchanged".
+        // `changed` is the index after which no entry has changed clients' data. A follower's word is enough
+        // for "changed", since a wrong answer only costs a delta. The invariant restricts just "unchanged".
         let changed = replica.records.progress(replica.log.chosen()).changed;
         since.marks.get(replica.id.index()).is_some_and(|mark| changed > mark.index)
     });

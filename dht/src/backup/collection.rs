@@ -27,7 +27,8 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     {
         return Err(BackupError::VersionTooHigh);
     }
-    // The partition's result does not say why it has aborted a step, so the error follows from the kind of step.
+    // The partition's result does not say why it has aborted a step, so the error follows from the kind of
+    // step.
     let if_aborted = if step == AdminStep::Delete {
         BackupError::CollectionNotFound
     } else {
@@ -51,11 +52,13 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     Ok(Next::Run(Phase::Collection { if_aborted }, operations.collect()))
 }
 
-/// Replies with the highest revision among the results, or with the first error. `if_aborted` is the error that `begin` chose.
+/// Replies with the highest revision among the results, or with the first error. `if_aborted` is the error
+/// that `begin` chose.
 pub(super) fn end(if_aborted: &BackupError, results: Results) -> Result<BackupReply, BackupError> {
     let mut revision = 0;
     for (_, result) in results {
-        // `answer` turns a failed operation into an error. A command that was answered should have the result of its log entry.
+        // `answer` turns a failed operation into an error. A command that was answered should have the result
+        // of its log entry.
         let AttemptResult::Applied(result) = answer(result)? else { return Err(BackupError::Lost) };
         if let CommandResult::Done { version, .. } = result {
             revision = revision.max(version);

@@ -31,8 +31,8 @@ use std::collections::BTreeMap;
 use store::Key;
 use store::backup::{PinId, PinSummary};
 
-/// How long each round may hold back writes. The second read ends the hold, so the longer ones matter only where
-/// nodes are slow or far apart.
+/// How long each round may hold back writes. The second read ends the hold, so the longer ones matter only
+/// where nodes are slow or far apart.
 const HOLDS_MS: [u32; 8] = [80, 80, 160, 320, 640, 1280, 2560, 2560];
 
 #[derive(Debug)]
@@ -59,8 +59,8 @@ impl Cut {
         Cut { missing: Some(skipped), ..Cut::new(ctx, None) }
     }
 
-    /// Leaves a partition out of a partial backup if the error says that it has no quorum. Returns the error if it is fatal
-    /// instead, and `None` if the backup can go on.
+    /// Leaves a partition out of a partial backup if the error says that it has no quorum. Returns the error
+    /// if it is fatal instead, and `None` if the backup can go on.
     fn leave_out(&mut self, partition: PartitionId, error: BackupError) -> Option<BackupError> {
         let (Some(missing), BackupError::Failed(Failure::Unavailable { .. })) = (&mut self.missing, &error)
         else {
@@ -125,7 +125,8 @@ impl Cut {
         Next::Run(Phase::Confirm(self), operations)
     }
 
-    /// Opens the backup's stream if no partition has changed. Otherwise it begins the next round, if one is left.
+    /// Opens the backup's stream if no partition has changed. Otherwise it begins the next round, if one is
+    /// left.
     pub(super) fn on_confirmed(
         mut self,
         ctx: &mut Context,

@@ -41,8 +41,8 @@ pub(super) enum RestorePhase {
     RaiseRevision,
 }
 
-/// Starts a restore. `backup` is the backup's fingerprint. `first_version` is above every version in the backup, and later writes
-/// get at least that version.
+/// Starts a restore. `backup` is the backup's fingerprint. `first_version` is above every version in the
+/// backup, and later writes get at least that version.
 pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
     if first_version > RESTORED_VERSION_MAX {
         return Next::Reply(Err(BackupError::VersionTooHigh));
@@ -66,7 +66,8 @@ pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>)
     run(RestorePhase::LoadOrFinish, loads.collect())
 }
 
-/// Checks that this ring can store the entries: they keep its limits, and all members support the features that they need.
+/// Checks that this ring can store the entries: they keep its limits, and all members support the features
+/// that they need.
 pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<(), BackupError> {
     for entry in entries {
         if let Some(failure) = limits::check_backup_entry(&ctx.config, entry) {
@@ -126,7 +127,8 @@ impl RestorePhase {
             }
             RestorePhase::Begin { restore, may_cancel } => match applied(results) {
                 Ok(_) => {
-                    // Members may abandon an empty ring to join another one. That must not happen once the load has begun.
+                    // Members may abandon an empty ring to join another one. That must not happen once the
+                    // load has begun.
                     ctx.members.set_has_data(true);
                     Ok(BackupReply::RestoreBegun { restore, is_loaded: false })
                 }
@@ -136,7 +138,8 @@ impl RestorePhase {
                 }
                 Err(error) => Err(error),
             },
-            // A restore is cancelled only because the ring has data, so that is the error even if the cancellation succeeds.
+            // A restore is cancelled only because the ring has data, so that is the error even if the
+            // cancellation succeeds.
             RestorePhase::Cancel => {
                 let first_error = results.into_iter().find_map(|(_, result)| answer(result).err());
                 Err(first_error.unwrap_or(BackupError::NotEmpty))
@@ -148,8 +151,9 @@ impl RestorePhase {
     }
 }
 
-/// Decides from the states of all partitions whether to begin a restore, to resume one, or to refuse. A restore is *half
-/// finished* if it has opened some partitions, and is still `Loading` in others. The first matching row applies:
+/// Decides from the states of all partitions whether to begin a restore, to resume one, or to refuse. A
+/// restore is *half finished* if it has opened some partitions, and is still `Loading` in others. The first
+/// matching row applies:
 ///
 /// | found | outcome |
 /// |---|---|
@@ -190,26 +194,28 @@ fn on_inspected(
             return Err(BackupError::NotEmpty);
         }
     } else if is_any_in_use {
-        // A client wrote before an interrupted restore had closed every partition. That restore can never go on.
+        // A client wrote before an interrupted restore had closed every partition. That restore can never go
+        // on.
         let cancel = loading.into_iter().map(|(partition, id)| (partition, execute(id, RestoreStep::Cancel)));
         return Ok(run(RestorePhase::Cancel, cancel.collect()));
     }
     let restore = RestoreId { backup, run: ctx.rng.next_u64() };
-    // `Begin` caps the first version at `FIRST_VERSION_MAX`. A ring that was raised that far goes on to issue higher versions,
-    // so its backups need `BeginHigh`, the same step with the higher cap `RESTORED_VERSION_MAX`.
+    // `Begin` caps the first version at `FIRST_VERSION_MAX`. A ring that was raised that far goes on to issue
+    // higher versions, so its backups need `BeginHigh`, the same step with the higher cap
+    // `RESTORED_VERSION_MAX`.
     let begin = if first_version > FIRST_VERSION_MAX {
         RestoreStep::BeginHigh { first_version }
     } else {
         RestoreStep::Begin { first_version }
     };
     let operations = on_all_partitions(ctx, restore, &begin);
-    // An earlier restore that is still `Loading` somewhere may open other partitions with their data, or have done so. A
-    // cancellation would open the rest empty (invariant 2).
+    // An earlier restore that is still `Loading` somewhere may open other partitions with their data, or have
+    // done so. A cancellation would open the rest empty (invariant 2).
     Ok(run(RestorePhase::Begin { restore, may_cancel: loading.is_empty() }, operations))
 }
 
-/// Checks that every partition has applied its step, and returns the highest of their versions. A refusal is `Superseded`:
-/// another restore has taken over or, for `Begin`, the partition is in use.
+/// Checks that every partition has applied its step, and returns the highest of their versions. A refusal is
+/// `Superseded`: another restore has taken over or, for `Begin`, the partition is in use.
 fn applied(results: Results) -> Result<Index, BackupError> {
     let mut highest: Index = 0;
     for (_, result) in results {

@@ -31,8 +31,8 @@ struct EntrySource {
     node: NodeRef,
     /// The log index at which the partition was pinned.
     index: Index,
-    /// The committed transactions that had not yet applied their writes to this partition. The pin has those values in the
-    /// transactions' locks, and the backup must include them.
+    /// The committed transactions that had not yet applied their writes to this partition. The pin has those
+    /// values in the transactions' locks, and the backup must include them.
     committed: Vec<TxId>,
     /// Where the last page ended.
     after: Option<BackupPosition>,
@@ -52,7 +52,8 @@ impl EntrySource {
 /// The progress of a full backup.
 #[derive(Debug, Default)]
 pub(super) struct EntrySources {
-    /// Set if only this collection (a named set of keys) is backed up. All other entries of its partition are left out.
+    /// Set if only this collection (a named set of keys) is backed up. All other entries of its partition are
+    /// left out.
     collection: Option<Key>,
     unread: BTreeMap<PartitionId, EntrySource>,
     /// What the current request has read.
@@ -61,8 +62,8 @@ pub(super) struct EntrySources {
     left_ms: BTreeMap<BackupPosition, u64>,
 }
 
-/// Pairs the entries of a page with their remaining times. `left_ms` has one for each key with a TTL, and then, unless it ends
-/// there, one for each TTL lease.
+/// Pairs the entries of a page with their remaining times. `left_ms` has one for each key with a TTL, and
+/// then, unless it ends there, one for each TTL lease.
 fn times_left_by_position<'a>(
     entries: impl Iterator<Item = &'a BackupEntry> + Clone,
     left_ms: Vec<u64>,
@@ -121,8 +122,8 @@ impl NodeSources {
 /// The progress of a delta.
 #[derive(Debug, Default)]
 pub(super) struct ChangeSources {
-    /// One item for each node. Operations and their results are identified by a partition, so the key is the first partition
-    /// that was added for that node.
+    /// One item for each node. Operations and their results are identified by a partition, so the key is the
+    /// first partition that was added for that node.
     unread: BTreeMap<PartitionId, NodeSources>,
     /// What the current request has read.
     changes: Vec<BackupChange>,
@@ -140,8 +141,8 @@ impl ChangeSources {
         }
     }
 
-    /// Takes a page from the node that `unread` has under this partition. Returns `None` if there is no such node, or if the page
-    /// claims to complete more partitions than were asked for.
+    /// Takes a page from the node that `unread` has under this partition. Returns `None` if there is no such
+    /// node, or if the page claims to complete more partitions than were asked for.
     fn on_page(&mut self, partition: PartitionId, page: ChangesPage) -> Option<()> {
         let sources = self.unread.get_mut(&partition)?;
         let asked = sources.partitions.len().min(PARTITIONS_PER_PAGE);
@@ -167,7 +168,8 @@ pub(super) enum Sources {
 }
 
 impl Sources {
-    /// The operations that read the next page of at most `count` partitions, or of that many nodes for a delta.
+    /// The operations that read the next page of at most `count` partitions, or of that many nodes for a
+    /// delta.
     pub(super) fn next_pages(&self, pin: PinId, count: usize) -> Operations {
         match self {
             Sources::Entries(reader) => {
@@ -189,8 +191,8 @@ impl Sources {
         }
     }
 
-    /// Takes the result of an operation. `Some(())` means that it is accepted, and `None` that it is no valid page of this
-    /// kind of backup.
+    /// Takes the result of an operation. `Some(())` means that it is accepted, and `None` that it is no valid
+    /// page of this kind of backup.
     pub(super) fn on_page(&mut self, partition: PartitionId, result: BackupOpResult) -> Option<()> {
         match (self, result) {
             (Sources::Entries(reader), BackupOpResult::Page(page)) => reader.on_page(partition, page),

@@ -85,7 +85,8 @@ fn demotion_step(
     Ok((StandbyPhase::Step { stage, refused: Vec::new(), sliced: None }, operations.collect()))
 }
 
-/// The operation that logs a step in a partition. It is logged as a step of a restore, whose id carries the stage's number.
+/// The operation that logs a step in a partition. It is logged as a step of a restore, whose id carries the
+/// stage's number.
 fn operation(stage: u64, step: StandbyStep) -> GatewayOp {
     execute(stage_id(stage), RestoreStep::Standby(step))
 }
@@ -101,8 +102,8 @@ fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Resul
                 check_entries(ctx, core::slice::from_ref(entry))?;
                 ctx.partition(entry.routing_key())
             }
-            // Backups leave out the ring's users and settings (its own collection) and internal (reserved) keys, so no backup
-            // may delete them here.
+            // Backups leave out the ring's users and settings (its own collection) and internal (reserved)
+            // keys, so no backup may delete them here.
             StagedChange::Delete(position)
                 if position.routing_key().is_ring_collection() || position.routing_key().is_reserved() =>
             {
@@ -161,7 +162,8 @@ impl StandbyPhase {
                 for (id, result) in results {
                     let answer = answer(result)?;
                     if matches!(answer, AttemptResult::Applied(CommandResult::Done { .. })) {
-                        // The step is complete. Mark the ring as having data, so that its members never abandon it for another.
+                        // The step is complete. Mark the ring as having data, so that its members never
+                        // abandon it for another.
                         ctx.members.set_has_data(true);
                     } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed))
                         && let Some(step) = &sliced

@@ -45,7 +45,8 @@ struct Stream {
     id: PinId,
     holders: Holders,
     sources: Sources,
-    /// How many pages the next request reads. It grows by one with each request, and drops at a large or a late page.
+    /// How many pages the next request reads. It grows by one with each request, and drops at a large or a
+    /// late page.
     pages: usize,
     /// How many of the latest requests in a row had a page that missed its deadline.
     late_requests: u32,
@@ -60,7 +61,8 @@ struct Stream {
 pub(super) struct Streams(BTreeMap<u64, Stream>);
 
 impl Streams {
-    /// Opens the stream of a backup of the whole ring, or of only `collection`, and returns the reply that announces it.
+    /// Opens the stream of a backup of the whole ring, or of only `collection`, and returns the reply that
+    /// announces it.
     pub(super) fn open(
         &mut self,
         ctx: &Context,
@@ -69,9 +71,9 @@ impl Streams {
         Pinned { pins, missing }: Pinned,
         holders: Holders,
     ) -> BackupReply {
-        // A transaction's new values are stored in its locks, and count only if the cut has its commit decision. If that
-        // decision belongs in a partition that is left out, the outcome is unknown, and the reply counts the transaction as
-        // undecided.
+        // A transaction's new values are stored in its locks, and count only if the cut has its commit
+        // decision. If that decision belongs in a partition that is left out, the outcome is unknown, and the
+        // reply counts the transaction as undecided.
         let lock_holders = pins.values().flat_map(|(_, pin)| &pin.locked_by);
         let undecided: BTreeSet<&TxId> = lock_holders.filter(|tx| missing.contains(tx.partition)).collect();
         let undecided_transactions = ring::to_u64(undecided.len());
@@ -87,7 +89,8 @@ impl Streams {
         for (partition, (node, mut pin)) in pins {
             version_max = version_max.max(pin.version_max);
             entries_estimate = entries_estimate.saturating_add(pin.entries);
-            // The holder adds the values in these transactions' locks to its pages, so a partition without entries may have data.
+            // The holder adds the values in these transactions' locks to its pages, so a partition without
+            // entries may have data.
             pin.locked_by.retain(|tx| committed.contains(tx));
             if pin.entries > 0 || !pin.locked_by.is_empty() {
                 sources.add(partition, node, pin.index, pin.locked_by);
@@ -136,7 +139,8 @@ impl Streams {
         Next::Run(Phase::Pages(backup), stream.sources.next_pages(stream.id, stream.pages))
     }
 
-    /// Builds the reply from the results of those reads. The stream ends after its last page, or if a page is lost.
+    /// Builds the reply from the results of those reads. The stream ends after its last page, or if a page is
+    /// lost.
     pub(super) fn on_pages(
         &mut self,
         ctx: &mut Context,
@@ -147,13 +151,14 @@ impl Streams {
         let stream = self.0.get_mut(&backup).ok_or(BackupError::Lost)?;
         stream.is_reading = false;
         stream.pages = (stream.pages + 1).min(PAGES_PER_REQUEST);
-        // A request is meant to carry this much. A page is normally at most the size of a snapshot chunk, but holds at least one
-        // value, so it can be far larger. The next request then reads fewer pages.
+        // A request is meant to carry this much. A page is normally at most the size of a snapshot chunk, but
+        // holds at least one value, so it can be far larger. The next request then reads fewer pages.
         let request_bytes = ctx.config.snapshot_chunk_bytes_max.saturating_mul(PAGES_PER_REQUEST);
         let mut has_late_page = false;
         for (partition, result) in results {
             let answer = backup_answer(result);
-            // Several pages can take longer than their deadline on a slow link, above all while replicas move over it.
+            // Several pages can take longer than their deadline on a slow link, above all while replicas move
+            // over it.
             if matches!(answer, Err(BackupError::Failed(Failure::Unavailable { .. } | Failure::Busy)))
                 && stream.sources.node(partition).is_some_and(|node| ctx.member(node.id).is_live())
                 // The count does not include this request yet.

@@ -13,8 +13,8 @@ use messages::greeting::BootMark;
 
 /// The most boots that are remembered.
 const BOOTS_MAX: usize = 256;
-/// When an operator has a directory repaired, its boot number rises by this much, to get ahead of those that its peers
-/// remember.
+/// When an operator has a directory repaired, its boot number rises by this much, to get ahead of those that
+/// its peers remember.
 pub(crate) const RECOVERY_BOOTS: u64 = 1000;
 
 /// The boots of this node. A node without a data directory knows only the current one.

@@ -84,8 +84,8 @@ fn is_served_before_restore(ctx: &Context, request: &Request) -> bool {
                 | BackupRequest::Standby(_)
         );
     }
-    // A write to the ring's own collection would give an empty ring data, which keeps its nodes from switching to another ring.
-    // So it is allowed only once a restore has begun, which counts as data.
+    // A write to the ring's own collection would give an empty ring data, which keeps its nodes from
+    // switching to another ring. So it is allowed only once a restore has begun, which counts as data.
     let is_first_write = matches!(request, Request::Edit { .. }) && !ctx.members.has_data();
     !is_first_write && !is_of_client(request)
 }

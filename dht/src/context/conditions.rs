@@ -73,7 +73,8 @@ impl Context {
         let info = if is_me { Some(self.members.me()) } else { other.map(|m| &m.info) };
         let fitness = info.and_then(MemberInfo::fitness);
         let contact = other.map_or(Contact::Answering, |m| self.members.contact(self.now, m));
-        // A memory-only member that had this node's address has lost its replicas, even if it is not yet suspected.
+        // A memory-only member that had this node's address has lost its replicas, even if it is not yet
+        // suspected.
         let is_predecessor = !id.is_durable() && other.is_some_and(|m| m.info.node.addr == self.me.addr);
         MemberCondition {
             life: life_of(info, is_me),
@@ -90,7 +91,8 @@ impl Context {
 
     /// Rates a member's disk, and tells a slow disk from a failed one.
     fn disk_condition(&self, member: &MemberInfo, is_me: bool) -> Disk {
-        // If a usual sync takes half of the stall threshold, a stall means that the disk is slow, and not that it has failed.
+        // If a usual sync takes half of the stall threshold, a stall means that the disk is slow, and not
+        // that it has failed.
         let is_usually_slow = || {
             let sync_ms = member.fitness().map_or(0, |f| f.sync_ms);
             u128::from(sync_ms) * 2 >= self.config.disk_stall_after.as_millis()
@@ -104,7 +106,8 @@ impl Context {
         }
     }
 
-    /// Whether a member asks not to lead, because it is stopping or its disk is slow. Other members say so in their greetings.
+    /// Whether a member asks not to lead, because it is stopping or its disk is slow. Other members say so in
+    /// their greetings.
     fn avoids_leading(&self, id: NodeId) -> bool {
         if id == self.me.id {
             return self.peers.is_stopping || self.peers.has_slow_disk;
@@ -130,7 +133,8 @@ impl Context {
         self.members.in_ring().filter(|m| self.member(m.node.id).is_live())
     }
 
-    /// Whether a partition has a quorum among the members that meet `how`, which says how sure and how prompt a vote must be.
+    /// Whether a partition has a quorum among the members that meet `how`, which says how sure and how prompt
+    /// a vote must be.
     pub(crate) fn has_quorum(&self, log: &Replica<Command>, how: Vote) -> bool {
         log.has_quorum(&self.process, |id| self.member(id).votes(how))
     }
@@ -148,16 +152,16 @@ impl Context {
         }
     }
 
-    /// Whether a stall of its disk keeps this node from accepting, proposing and campaigning in a partition. That is always so
-    /// if the disk *hangs*, for much longer than its syncs usually take. If it is merely slow, that is so only if the reliable
-    /// members have a quorum without this node.
+    /// Whether a stall of its disk keeps this node from accepting, proposing and campaigning in a partition.
+    /// That is always so if the disk *hangs*, for much longer than its syncs usually take. If it is merely
+    /// slow, that is so only if the reliable members have a quorum without this node.
     pub(crate) fn is_sidelined(&self, log: &Replica<Command>) -> bool {
         self.is_disk_stalled() && (self.is_disk_hanging() || self.has_quorum(log, Vote::Reliably))
     }
 
-    /// Whether this node is still in the delay after a restart, during which the others do not let it lead. A memory-only node
-    /// counts its restarts by the former members at its address. A durable one does not know when its earlier restarts were,
-    /// and counts only the last.
+    /// Whether this node is still in the delay after a restart, during which the others do not let it lead. A
+    /// memory-only node counts its restarts by the former members at its address. A durable one does not know
+    /// when its earlier restarts were, and counts only the last.
     pub(crate) fn has_just_restarted(&self) -> bool {
         let restarts = if self.me.id.is_durable() {
             usize::from(self.boots.current().boot > 0)
@@ -168,10 +172,11 @@ impl Context {
         restarts > 0 && self.uptime() < delays.delay(u32::try_from(restarts - 1).unwrap_or(u32::MAX))
     }
 
-    /// Updates the degraded and the impaired members from the member table, and returns whether they have changed.
+    /// Updates the degraded and the impaired members from the member table, and returns whether they have
+    /// changed.
     pub(super) fn refresh_faults(&mut self) -> bool {
-        // Members are degraded in comparison with the median. Absent members (durable ones that are down) count for that
-        // median, or each restart of a crashing one could move leadership between the others.
+        // Members are degraded in comparison with the median. Absent members (durable ones that are down)
+        // count for that median, or each restart of a crashing one could move leadership between the others.
         let mut degraded =
             find_degraded(self.members.in_ring().chain(self.members.absent().map(|m| &m.info)));
         degraded.retain(|(node, _)| self.members.absent().all(|m| m.info.node.id != node.id));
@@ -220,8 +225,8 @@ impl Context {
 
     /// Updates the ranking from the member table, and returns whether leaders may have to move.
     pub(super) fn refresh_ranking(&mut self) -> bool {
-        // The ranking needs every member's report (invariant 2). An entry that was read from disk has none until its member has
-        // been greeted, and is not waited for.
+        // The ranking needs every member's report (invariant 2). An entry that was read from disk has none
+        // until its member has been greeted, and is not waited for.
         let has_report = |m: &MemberInfo| m.leadership.is_some();
         let is_in_force = self.members.in_ring().all(|m| has_report(m) || self.is_ungreeted(m.node.id));
         let standings = self.members.in_ring().filter_map(|m| Some((m.node.id, m.fitness()?.standing)));
@@ -239,8 +244,9 @@ impl Context {
         has_changed
     }
 
-    /// Emits an event for each member whose entry in `outranked` is not as it was `before`. Its *handicap* is the respect in
-    /// which its standing is worse than the `best` one, or `None` if it is no longer outranked.
+    /// Emits an event for each member whose entry in `outranked` is not as it was `before`. Its *handicap* is
+    /// the respect in which its standing is worse than the `best` one, or `None` if it is no longer
+    /// outranked.
     fn emit_outranked(&mut self, before: &BTreeMap<NodeId, Standing>, best: Option<Standing>) {
         let has_changed = |node: &NodeRef| before.get(&node.id) != self.ranking.outranked.get(&node.id);
         let changed: Vec<NodeRef> = self.members.in_ring().map(|m| m.node).filter(has_changed).collect();
@@ -256,10 +262,11 @@ impl Context {
         self.members.in_ring().filter(|m| self.placement.computed().holder(m.node.id).is_some())
     }
 
-    /// A partition's members in the order in which those of equal rank should lead, from the preferred leader on.
+    /// A partition's members in the order in which those of equal rank should lead, from the preferred leader
+    /// on.
     ///
-    /// For example, with the members A, B and C, partition 0 has the order A, B, C, and partition 3 has A, C, B. If A does not
-    /// lead, B and C therefore share its partitions.
+    /// For example, with the members A, B and C, partition 0 has the order A, B, C, and partition 3 has A, C,
+    /// B. If A does not lead, B and C therefore share its partitions.
     pub(crate) fn leader_order<'a>(
         &self,
         partition: PartitionId,
@@ -269,16 +276,17 @@ impl Context {
         let round = partition.index() / count;
         let first_on_ring = if partition.is_shared_log() { self.first_on_ring(members) } else { None };
         let preferred = first_on_ring.unwrap_or(partition.index() % count);
-        // A *round* is `count` consecutive partitions, each with another preferred leader. Every second round goes through the
-        // members backwards, so that the partitions of a member that does not lead go to both of its neighbours.
+        // A *round* is `count` consecutive partitions, each with another preferred leader. Every second round
+        // goes through the members backwards, so that the partitions of a member that does not lead go to
+        // both of its neighbours.
         let is_reversed = round % 2 == 1 && self.ranking.is_in_force;
         // Modulo `count`, a step of `count - 1` is one step back.
         let step = if is_reversed { count - 1 } else { 1 };
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])
     }
 
-    /// The place in `members` of the node with which they begin on the hash ring, unless they are all of it. Each node is the
-    /// first of one set of successors, so this spreads the leaders of the shared logs.
+    /// The place in `members` of the node with which they begin on the hash ring, unless they are all of it.
+    /// Each node is the first of one set of successors, so this spreads the leaders of the shared logs.
     fn first_on_ring(&self, members: &[NodeRef]) -> Option<usize> {
         let places = || {
             self.hash_ring().iter().map(|(_, node)| members.iter().position(|member| member.id == node.id))
@@ -287,7 +295,8 @@ impl Context {
         predecessors.zip(places()).find_map(|(before, place)| if before.is_none() { place } else { None })
     }
 
-    /// The member that probably leads a partition. A shared log has its own preferred leader, which only the claims show.
+    /// The member that probably leads a partition. A shared log has its own preferred leader, which only the
+    /// claims show.
     pub(crate) fn presumed_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeRef> {
         let claims = |node: &NodeRef| {
             let leadership = self.member_info(node.id).and_then(|info| info.leadership.as_ref());

@@ -113,8 +113,8 @@ impl Context {
         self.is_disk_stalled() && self.is_sync_slower_than(self.disk.usual_sync() * HANG_FACTOR)
     }
 
-    /// Whether the next batch is so large that this node refuses a write of `bytes`. Small writes are taken up to twice the
-    /// limit, so that large ones cannot stall other partitions.
+    /// Whether the next batch is so large that this node refuses a write of `bytes`. Small writes are taken
+    /// up to twice the limit, so that large ones cannot stall other partitions.
     pub(crate) fn is_batch_full(&self, bytes: usize) -> bool {
         let limit = self.config.wal_batch_bytes_max * if self.config.is_large(bytes) { 1 } else { 2 };
         self.journal.as_ref().is_some_and(|j| j.batch_bytes >= limit)

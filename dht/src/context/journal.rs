@@ -76,7 +76,8 @@ impl StreamKind {
         if stream & 1 == 0 { StreamKind::Local } else { StreamKind::Incoming }
     }
 
-    /// A stream id of this kind. `unique` must not be 0, because the id 0 marks a replica whose data is damaged.
+    /// A stream id of this kind. `unique` must not be 0, because the id 0 marks a replica whose data is
+    /// damaged.
     pub(crate) fn id(self, unique: u64) -> u64 {
         unique << 1 | u64::from(self == StreamKind::Incoming)
     }
@@ -103,8 +104,8 @@ pub(crate) struct Journal {
     pub(crate) next: Completion,
     /// The approximate size of the entries and chunks that the next batch will hold.
     pub(crate) batch_bytes: usize,
-    /// For each replica with expensive commands, the cost of applying its log since its last checkpoint. Too much of it would
-    /// slow a restart, and so causes a new checkpoint.
+    /// For each replica with expensive commands, the cost of applying its log since its last checkpoint. Too
+    /// much of it would slow a restart, and so causes a new checkpoint.
     pub(crate) replay_work: BTreeMap<PartitionId, usize>,
 
     // The batches that were issued.
@@ -118,7 +119,8 @@ pub(crate) struct Journal {
     // State that has changed, and is put into records only when the batch is built.
     /// Replicas with unwritten state that a promise or a vote depends on.
     pub(crate) dirty: Vec<PartitionId>,
-    /// Replicas whose only unwritten change is their decided index. No vote waits for that, so it is worth no sync of its own.
+    /// Replicas whose only unwritten change is their decided index. No vote waits for that, so it is worth no
+    /// sync of its own.
     pub(crate) lazy: Vec<PartitionId>,
     /// Whether the next batch has to include the `lazy` replicas, usually because it is written anyway.
     pub(crate) is_lazy_due: bool,
@@ -128,8 +130,8 @@ pub(crate) struct Journal {
     pub(crate) is_closed: bool,
 
     // Checkpoints and pins.
-    /// The local replica's stream that is being written over several batches, if any. A checkpoint or a removal of that replica
-    /// ends it.
+    /// The local replica's stream that is being written over several batches, if any. A checkpoint or a
+    /// removal of that replica ends it.
     pub(crate) rewrite: Option<Stream>,
     /// The pin of each replica. `pins_by_age` has the same pairs, oldest first.
     pins: BTreeMap<PartitionId, WalPosition>,
@@ -139,7 +141,8 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Has the next batch include the node's own state, and holds back all effects until it is synced (invariant 2).
+    /// Has the next batch include the node's own state, and holds back all effects until it is synced
+    /// (invariant 2).
     pub(crate) fn barrier(&mut self) {
         self.has_node_changed = true;
         // A closed journal issues no further batch, so nothing would release the effects.
@@ -216,7 +219,8 @@ impl Journal {
         self.next.points.push((id, point));
     }
 
-    /// The first batch that a replay needs if nothing is pinned before the batch `pinned`. Forgets the earlier bases.
+    /// The first batch that a replay needs if nothing is pinned before the batch `pinned`. Forgets the
+    /// earlier bases.
     pub(crate) fn keep_from(&mut self, pinned: u64) -> u64 {
         while self.bases.get(1).is_some_and(|next| next.batch <= pinned) {
             self.bases.pop_front();
@@ -251,7 +255,8 @@ impl Journal {
         self.write_checkpoint(stream, log, ages);
     }
 
-    /// Drops a replica. The node's own state is written too, because it records the log index at which the replica was removed.
+    /// Drops a replica. The node's own state is written too, because it records the log index at which the
+    /// replica was removed.
     pub(crate) fn write_removal(&mut self, partition: PartitionId) {
         self.records.push(WalRecord::Remove { partition });
         self.has_node_changed = true;
@@ -259,8 +264,9 @@ impl Journal {
         self.pin(partition, None);
     }
 
-    /// Drops all replicas, because the node gives up its cluster. Ballots start over in the next one, so the `points` of unsynced
-    /// batches are dropped too. They would tell a new replica of the same partition that its log is durable.
+    /// Drops all replicas, because the node gives up its cluster. Ballots start over in the next one, so the
+    /// `points` of unsynced batches are dropped too. They would tell a new replica of the same partition that
+    /// its log is durable.
     pub(crate) fn write_clear(&mut self) {
         self.records.push(WalRecord::Clear);
         self.barrier();
@@ -277,8 +283,8 @@ impl Journal {
         }
     }
 
-    /// Sets the position from which a replica needs the WAL. `None` means that the replica is removed. In both cases a restart
-    /// no longer replays its earlier entries, so its `replay_work` starts over.
+    /// Sets the position from which a replica needs the WAL. `None` means that the replica is removed. In
+    /// both cases a restart no longer replays its earlier entries, so its `replay_work` starts over.
     pub(crate) fn pin(&mut self, partition: PartitionId, position: Option<WalPosition>) {
         self.replay_work.remove(&partition);
         if let Some(before) = self.pins.remove(&partition) {
@@ -296,8 +302,8 @@ impl Journal {
     }
 }
 
-/// The id under which `Records` produces a stream's chunks. The bits are inverted, so that it differs from the ids of the
-/// snapshots that are being sent to other nodes.
+/// The id under which `Records` produces a stream's chunks. The bits are inverted, so that it differs from
+/// the ids of the snapshots that are being sent to other nodes.
 pub(crate) fn snapshot_id(stream: Stream) -> u64 {
     !stream.id
 }

@@ -41,7 +41,8 @@ impl Context {
         Layout::founding(self.partitions.space(), PlacementRule::Successors)
     }
 
-    /// Sets the founding and the current layout, as when this node enters a ring, and publishes the current one.
+    /// Sets the founding and the current layout, as when this node enters a ring, and publishes the current
+    /// one.
     pub(crate) fn enter_layout(&mut self, founding: Layout, current: Layout) {
         self.founding_layout = founding;
         // Every member knows the founding layout, so gossip carries only a later one.
@@ -71,15 +72,16 @@ impl Context {
         }
     }
 
-    /// Follows the highest layout in the member table. That of a dead member counts too, since it may have made the change.
+    /// Follows the highest layout in the member table. That of a dead member counts too, since it may have
+    /// made the change.
     pub(super) fn adopt_layout(&mut self) {
         if let Some(highest) = self.members.iter().filter_map(|m| m.info.layout).max() {
             self.raise_layout(highest);
         }
     }
 
-    /// The lowest to the highest number of replicas in the layouts of this node and the live holders. `None` if they all agree
-    /// with this node on that number and on the rule.
+    /// The lowest to the highest number of replicas in the layouts of this node and the live holders. `None`
+    /// if they all agree with this node on that number and on the rule.
     pub(super) fn find_disagreement(&self) -> Option<RangeInclusive<usize>> {
         let own = self.layout();
         let others =

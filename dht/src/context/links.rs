@@ -34,7 +34,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 const BACKLOG_TIME: Duration = Duration::from_millis(200);
 /// The backlog that a class may always have, however slow the link is.
 const BACKLOG_BYTES_MIN: usize = 64 << 10;
-/// The most backlog that a class may have. This limit also applies until the link's *capacity*, its top rate, is known.
+/// The most backlog that a class may have. This limit also applies until the link's *capacity*, its top rate,
+/// is known.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// A link is full when it has had a backlog for this long.
 const FULL_AFTER: Duration = Duration::from_secs(1);
@@ -79,8 +80,8 @@ struct PeerLink {
     // The backlog.
     /// The reported backlog, and what was sent since.
     backlog_bytes: PerClass<usize>,
-    /// The part of the backlog that is log messages. Only this part holds back log entries, so that other traffic, such as
-    /// reads, cannot starve replication.
+    /// The part of the backlog that is log messages. Only this part holds back log entries, so that other
+    /// traffic, such as reads, cannot starve replication.
     log_backlog_bytes: PerClass<usize>,
     /// When the backlog is forgotten, unless it is reported again (invariant 2).
     valid_until: Time,
@@ -127,8 +128,9 @@ impl PeerLink {
         if !self.has_backlog() && bytes_max == BACKLOG_BYTES_MAX {
             return None;
         }
-        // A message's size determines its class, and an entry must stay below the first class that lacks room. For example, if
-        // the small class has room and the medium one does not, only entries up to `SMALL_BYTES_MAX` are sent.
+        // A message's size determines its class, and an entry must stay below the first class that lacks
+        // room. For example, if the small class has room and the medium one does not, only entries up to
+        // `SMALL_BYTES_MAX` are sent.
         let lacks_room = |class: Class| self.log_backlog_bytes[class.index()] >= bytes_max;
         let entry_bytes_max = if lacks_room(Class::Small) {
             0
@@ -158,7 +160,8 @@ impl PeerLink {
         if self.backlog_since.is_some() {
             self.capacity.add(report.sent_bytes, elapsed);
         } else if elapsed >= FULL_AFTER {
-            // The link has had no backlog for a while, and may have become faster, so its capacity is measured again.
+            // The link has had no backlog for a while, and may have become faster, so its capacity is
+            // measured again.
             self.capacity = RateMeter::default();
         }
         self.throughput.add(report.sent_bytes, elapsed);
@@ -206,7 +209,8 @@ impl Links {
         self.arriving.contains_key(&(id, lane))
     }
 
-    /// Whether a reply may be arriving from a node. The first part of a reply may not show its lane, so [`Lane::Other`] counts too.
+    /// Whether a reply may be arriving from a node. The first part of a reply may not show its lane, so
+    /// [`Lane::Other`] counts too.
     pub(crate) fn is_reply_arriving(&self, id: NodeId) -> bool {
         self.is_arriving(id, Lane::Other)
             || self.arriving.range((id, Lane::Replies(0))..=(id, Lane::Replies(u32::MAX))).next().is_some()
@@ -242,7 +246,8 @@ impl Links {
 }
 
 impl Context {
-    /// Handles the transport's report about the link to a node, or its notice that a message from that node is arriving.
+    /// Handles the transport's report about the link to a node, or its notice that a message from that node
+    /// is arriving.
     pub(crate) fn on_link_event(&mut self, id: NodeId, event: LinkEvent) {
         match event {
             LinkEvent::Report(report) => {
@@ -263,8 +268,8 @@ impl Context {
     pub(crate) fn count_for_link(&mut self, id: NodeId, lane: Lane, size_bytes: usize) {
         let Some(link) = self.links.all.get_mut(&id) else { return };
         let class = Class::of(lane, size_bytes);
-        // Two kinds of messages are not counted, because no report would clear them: a small one that is written at once, and one
-        // that is relayed through another member because the direct link is broken.
+        // Two kinds of messages are not counted, because no report would clear them: a small one that is
+        // written at once, and one that is relayed through another member because the direct link is broken.
         let is_written_at_once = class <= Class::Small && !link.has_backlog();
         if is_written_at_once || self.members.relay_to(id).is_some() {
             return;
@@ -325,8 +330,8 @@ impl Context {
             .is_some_and(|at| self.now.since(at) >= FULL_AFTER)
     }
 
-    /// Whether a single large operation can explain the backlog of the link to a node: only one lane is busy, a large
-    /// message waits, and the backlog is younger than an operation may be.
+    /// Whether a single large operation can explain the backlog of the link to a node: only one lane is busy,
+    /// a large message waits, and the backlog is younger than an operation may be.
     pub(crate) fn is_link_busy_with_one(&self, id: NodeId) -> bool {
         self.links.all.get(&id).is_some_and(|link| {
             link.busy_lanes.len() == 1
@@ -335,8 +340,8 @@ impl Context {
         })
     }
 
-    /// Whether a client's operation or a reply of this size would wait for a third of the operation's deadline. Sending it would
-    /// only make later ones miss theirs too.
+    /// Whether a client's operation or a reply of this size would wait for a third of the operation's
+    /// deadline. Sending it would only make later ones miss theirs too.
     #[inline]
     pub(crate) fn is_link_overloaded(&self, id: NodeId, size_bytes: usize) -> bool {
         size_bytes >= PAYLOAD_BYTES_MIN

@@ -21,10 +21,11 @@ const CHANGE_LOG_DIVISOR: usize = 64;
 /// The memory of a node's core.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUsage {
-    /// The records without their history, and the memory that is set aside so that a full node can still record which
-    /// registered services are healthy.
+    /// The records without their history, and the memory that is set aside so that a full node can still
+    /// record which registered services are healthy.
     pub live_bytes: usize,
-    /// History, retained log, change logs, indexes and the pins of snapshots and backups, which are freed when memory is short.
+    /// History, retained log, change logs, indexes and the pins of snapshots and backups, which are freed
+    /// when memory is short.
     pub reclaimable_bytes: usize,
     /// The part of that which is history, retained log and change logs.
     pub history_bytes: usize,
@@ -52,9 +53,11 @@ pub struct ExternalMemory {
     pub withheld_bytes: usize,
     /// What clients, peers and the disk hold at the moment.
     pub granted_bytes: usize,
-    /// The free memory that large transactions may not take at the moment, because the process needs it for its own overhead.
+    /// The free memory that large transactions may not take at the moment, because the process needs it for
+    /// its own overhead.
     pub margin_bytes: usize,
-    /// Set while a request needs memory that history holds: [`MemoryUsage::history_bytes`] has to shrink to this.
+    /// Set while a request needs memory that history holds: [`MemoryUsage::history_bytes`] has to shrink to
+    /// this.
     pub history_bytes_max: Option<usize>,
 }
 
@@ -65,11 +68,13 @@ pub(crate) struct MemoryState {
     pub(crate) external: ExternalMemory,
     /// See [`MemoryUsage::transaction_bytes`].
     pub(crate) transaction_bytes: usize,
-    /// Like [`ExternalMemory::history_bytes_max`], for a transaction that was refused. It holds for the next pass that frees history.
+    /// Like [`ExternalMemory::history_bytes_max`], for a transaction that was refused. It holds for the next
+    /// pass that frees history.
     pub(crate) history_bytes_max: Option<usize>,
     /// Whether the writes that add data have to wait, because the process is larger than its limit.
     pub(crate) is_growth_paused: bool,
-    /// Whether any node has asked this one for changed keys, for a watch, an incremental backup or a transaction that lists.
+    /// Whether any node has asked this one for changed keys, for a watch, an incremental backup or a
+    /// transaction that lists.
     pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,
@@ -80,7 +85,8 @@ fn second(now: Time) -> u64 {
 }
 
 impl MemoryState {
-    /// Bytes held by inputs whose handling is put off to a later step of the event loop, and by snapshots in transit.
+    /// Bytes held by inputs whose handling is put off to a later step of the event loop, and by snapshots in
+    /// transit.
     pub(crate) fn in_flight_bytes(&self) -> usize {
         self.in_flight_bytes
     }
@@ -89,13 +95,14 @@ impl MemoryState {
         self.in_flight_bytes = bytes;
     }
 
-    /// What clients, peers and the disk hold beyond the reserve. They give it back soon, so it can make a write be refused as
-    /// busy, but never as full.
+    /// What clients, peers and the disk hold beyond the reserve. They give it back soon, so it can make a
+    /// write be refused as busy, but never as full.
     pub(crate) fn borrowed_bytes(&self) -> usize {
         (self.external.granted_bytes + self.transaction_bytes).saturating_sub(self.external.reserve_bytes)
     }
 
-    /// Counts a refused write: one that this node has refused as leader, or one of its own clients that a leader has refused.
+    /// Counts a refused write: one that this node has refused as leader, or one of its own clients that a
+    /// leader has refused.
     pub(crate) fn record_refusal(&mut self, now: Time) {
         let now = second(now);
         while self.refusals.pop_front_if(|(at, _)| *at + WINDOW_S <= now).is_some() {}
@@ -112,8 +119,8 @@ impl MemoryState {
 }
 
 impl Context {
-    /// The limit on the change logs of all replicas together. Until a watch or a backup reads them, they get only the minimum,
-    /// which is enough to bridge a change of leaders.
+    /// The limit on the change logs of all replicas together. Until a watch or a backup reads them, they get
+    /// only the minimum, which is enough to bridge a change of leaders.
     pub(crate) fn change_log_bytes_max(&self) -> usize {
         let bytes_max = if self.memory.is_watched { CHANGE_LOG_BYTES_MAX } else { CHANGE_LOG_BYTES_MIN };
         bytes_max.min(self.config.memory_bytes_max / CHANGE_LOG_DIVISOR)

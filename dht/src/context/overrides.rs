@@ -8,8 +8,8 @@ use messages::balance::PlacementOverride;
 use ring::{NodeId, PartitionId, Time};
 use std::collections::BTreeMap;
 
-/// The latest known override of each partition that has one or recently had one, with the time at which this node last heard
-/// it. An entry without members says that the override has ended.
+/// The latest known override of each partition that has one or recently had one, with the time at which this
+/// node last heard it. An entry without members says that the override has ended.
 #[derive(Debug, Default)]
 pub(crate) struct Overrides {
     known: BTreeMap<PartitionId, (PlacementOverride, Time)>,

@@ -12,7 +12,8 @@ use messages::greeting::{BootMark, Willingness};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most entries in `Peers::older`. A node that is dropped from it is assumed to speak the newest protocol.
+/// The most entries in `Peers::older`. A node that is dropped from it is assumed to speak the newest
+/// protocol.
 const OLDER_PEERS_MAX: usize = 16_384;
 
 /// The state that a member has reported in its current boot.
@@ -30,8 +31,8 @@ pub(crate) struct PeerReport {
     pub(crate) feature_level_max: Level,
     /// Whether it is willing to lead partitions, or is stopping or has a slow disk.
     pub(crate) willingness: Willingness,
-    /// Whether this boot of the member began before this node's last shutdown. Such a member knows a leader or elects one, so
-    /// this node waits longer before it starts an election after its restart.
+    /// Whether this boot of the member began before this node's last shutdown. Such a member knows a leader
+    /// or elects one, so this node waits longer before it starts an election after its restart.
     pub(crate) has_kept_running: bool,
 }
 
@@ -47,29 +48,32 @@ pub(crate) struct Acknowledgement {
 /// The state of the greetings with one member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerState {
-    /// Its latest state. A greeting counts as a report only if its sender has checked its own directory against this node's mark.
+    /// Its latest state. A greeting counts as a report only if its sender has checked its own directory
+    /// against this node's mark.
     pub(crate) report: Option<PeerReport>,
     /// The latest mark that it has reported. A durable node stores this.
     pub(crate) mark: Option<BootMark>,
-    /// The boot token in its latest greeting, even if that did not count as a report. So right after a restart of the member,
-    /// this is newer than the tokens in `report` and `acked`.
+    /// The boot token in its latest greeting, even if that did not count as a report. So right after a
+    /// restart of the member, this is newer than the tokens in `report` and `acked`.
     pub(crate) token: u64,
     /// What it has acknowledged of this node's state.
     pub(crate) acked: Acknowledgement,
-    /// When this node first checked its own directory against the mark that the member remembers, and found it to be no old copy.
+    /// When this node first checked its own directory against the mark that the member remembers, and found
+    /// it to be no old copy.
     pub(crate) verified_at: Option<Time>,
     /// When this node last sent it a greeting.
     pub(crate) greeted_at: Option<Time>,
 }
 
-/// An operator's request to remove a member for good (`kvnode remove`), which has not taken effect. The member may only
-/// seem dead because this node itself is cut off, so the request waits at this node. No other node knows of it.
+/// An operator's request to remove a member for good (`kvnode remove`), which has not taken effect. The
+/// member may only seem dead because this node itself is cut off, so the request waits at this node. No other
+/// node knows of it.
 #[derive(Debug)]
 pub(crate) struct PendingRemoval {
     pub(crate) node: NodeRef,
     pub(crate) requested_at: Time,
-    /// The last time at which this node could not be sure that it reached a majority of every partition. The removal becomes
-    /// final a grace period after that.
+    /// The last time at which this node could not be sure that it reached a majority of every partition. The
+    /// removal becomes final a grace period after that.
     pub(crate) outvoted_at: Time,
 }
 
@@ -105,7 +109,8 @@ impl Peers {
         Peers { revision: 1, ..Peers::default() }
     }
 
-    /// The protocol that the last connection with a node has agreed on in its handshake, or the newest if there was none.
+    /// The protocol that the last connection with a node has agreed on in its handshake, or the newest if
+    /// there was none.
     pub(crate) fn protocol(&self, id: NodeId) -> Protocol {
         self.older.get(&id).copied().unwrap_or(Protocol::NEWEST)
     }

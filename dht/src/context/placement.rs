@@ -20,11 +20,12 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct PlacementView {
     computed: Placement,
-    /// While a change of the layout spreads, live holders follow different layouts. This is then the range of their numbers of
-    /// replicas.
+    /// While a change of the layout spreads, live holders follow different layouts. This is then the range of
+    /// their numbers of replicas.
     disagreement: Option<RangeInclusive<usize>>,
     overrides: Overrides,
-    /// Results of lookups in Chord, the overlay network that finds a partition's nodes without the member table.
+    /// Results of lookups in Chord, the overlay network that finds a partition's nodes without the member
+    /// table.
     lookup_cache: LookupCache,
     /// When `recheck_placement` was last called. The rebalancer waits for a delay from then.
     changed_at: Time,
@@ -98,22 +99,23 @@ impl Context {
         self.members.update_me(self.now, |m| m.profile = Some(profile));
     }
 
-    /// Whether the holders may compute different placements, so that one could undo another's moves. That is so if one follows
-    /// another layout, or has yet to publish its profile. Profiles matter only if there are more holders than replicas, because
-    /// otherwise every holder gets every partition.
+    /// Whether the holders may compute different placements, so that one could undo another's moves. That is
+    /// so if one follows another layout, or has yet to publish its profile. Profiles matter only if there are
+    /// more holders than replicas, because otherwise every holder gets every partition.
     pub(crate) fn is_placement_provisional(&self) -> bool {
         let lacks_profile = !self.placement.computed.has_all_profiles();
         self.placement.disagreement.is_some() || (lacks_profile && self.hash_ring().len() > self.copies())
     }
 
-    /// Whether the holders follow different layouts, and a partition with this many `members` lies within the range of their
-    /// numbers of replicas. For example, while some want 3 and others 5, that is so for 3, 4 and 5.
+    /// Whether the holders follow different layouts, and a partition with this many `members` lies within the
+    /// range of their numbers of replicas. For example, while some want 3 and others 5, that is so for 3, 4
+    /// and 5.
     pub(crate) fn is_disputed_size(&self, members: usize) -> bool {
         self.placement.disagreement.as_ref().is_some_and(|copies| copies.contains(&members))
     }
 
-    /// A partition's target members, according to the member table and any override. Their order determines the preferred
-    /// leader.
+    /// A partition's target members, according to the member table and any override. Their order determines
+    /// the preferred leader.
     pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
         if partition.is_shared_log() {
             return Vec::new();
@@ -121,8 +123,9 @@ impl Context {
         self.placement.computed.overridden(partition, self.placement.overrides.members(partition))
     }
 
-    /// The presumed members of a partition of which this node has no replica: its target members. But if the others have died,
-    /// the placement may name only this node, which is known not to have the data. The result is then empty.
+    /// The presumed members of a partition of which this node has no replica: its target members. But if the
+    /// others have died, the placement may name only this node, which is known not to have the data. The
+    /// result is then empty.
     pub(crate) fn remote_members(&self, partition: PartitionId) -> Vec<NodeRef> {
         let mut members = self.target_members(partition);
         if members.iter().all(|n| n.id == self.me.id) && self.members.dead_infos().next().is_some() {
@@ -131,9 +134,9 @@ impl Context {
         members
     }
 
-    /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or if the caller
-    /// doubts them (`is_in_doubt`), this also starts a Chord lookup, and appends one further node from the cached result of an
-    /// earlier lookup. That node has a replica, or knows a node that has.
+    /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or
+    /// if the caller doubts them (`is_in_doubt`), this also starts a Chord lookup, and appends one further
+    /// node from the cached result of an earlier lookup. That node has a replica, or knows a node that has.
     pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_in_doubt: bool) -> Vec<NodeRef> {
         let mut nodes = self.target_members(partition);
         nodes.retain(|n| self.member(n.id).has_joined());
@@ -156,14 +159,15 @@ impl Context {
         self.live_members().filter(|m| m.node.id != self.me.id).find(claims).map(|m| m.node)
     }
 
-    /// How far these members share failure domains. It also covers nodes that are leaving, whose profiles the placement no
-    /// longer has.
+    /// How far these members share failure domains. It also covers nodes that are leaving, whose profiles the
+    /// placement no longer has.
     pub(crate) fn overlap(&self, nodes: &[NodeRef]) -> Overlap {
         Overlap::of(nodes.iter().filter_map(|n| self.present_profile(n.id).map(AsRef::as_ref)))
     }
 
-    /// Updates all that is derived from the member table: the layout, the lists of faulty members, the placement, and the
-    /// ranking of the members as leaders. If any has changed, the leaders on this node check their partitions again.
+    /// Updates all that is derived from the member table: the layout, the lists of faulty members, the
+    /// placement, and the ranking of the members as leaders. If any has changed, the leaders on this node
+    /// check their partitions again.
     pub(crate) fn refresh_placement(&mut self) {
         // An operator's change of the layout spreads through the members' entries, and the newest one wins.
         self.adopt_layout();
@@ -184,12 +188,12 @@ impl Context {
     /// Computes the placement again if its inputs have changed, and returns whether they have.
     fn refresh_computed_placement(&mut self) -> bool {
         let layout = self.layout();
-        // `None` means that the holders cannot have changed. A durable member that is down normally stays a holder for
-        // `replace_after`.
+        // `None` means that the holders cannot have changed. A durable member that is down normally stays a
+        // holder for `replace_after`.
         let new_holders =
             self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
-        // A node without a configured zone may use its machine as one. That zone gets a new name when the machine reboots,
-        // which changes the profiles of its nodes even if the holders are the same.
+        // A node without a configured zone may use its machine as one. That zone gets a new name when the
+        // machine reboots, which changes the profiles of its nodes even if the holders are the same.
         let have_zones_changed = self.refresh_reboots();
         let holders = match new_holders {
             Some(holders) => holders,

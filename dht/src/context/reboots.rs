@@ -17,12 +17,14 @@ use std::sync::Arc;
 /// What this node has seen of the reboots of machines.
 #[derive(Debug, Default)]
 pub(crate) struct Reboots {
-    /// The zone that each durable member has last published for its machine. A different one reveals a reboot.
+    /// The zone that each durable member has last published for its machine. A different one reveals a
+    /// reboot.
     last_zones: BTreeMap<NodeId, Zone>,
-    /// Maps a zone's former name to its new one, and to when this node learned that. It is kept while a member has the former
-    /// name.
+    /// Maps a zone's former name to its new one, and to when this node learned that. It is kept while a
+    /// member has the former name.
     renamed: BTreeMap<Zone, (Zone, Time)>,
-    /// The *presumed* profiles: those of the members that have not returned from a reboot, with the new name of their zone.
+    /// The *presumed* profiles: those of the members that have not returned from a reboot, with the new name
+    /// of their zone.
     presumed: BTreeMap<NodeId, Arc<Profile>>,
 }
 
@@ -70,7 +72,8 @@ impl Context {
                 reboots.rename(former, new, self.now);
             }
         }
-        // A member counts as back only after it has exchanged a greeting, the nodes' handshake, with this node.
+        // A member counts as back only after it has exchanged a greeting, the nodes' handshake, with this
+        // node.
         let is_in_contact = |id: NodeId| self.member(id).is_running() && !self.is_ungreeted(id);
         reboots.renamed.retain(|former, (_, since)| {
             let mut left_behind =
@@ -79,8 +82,8 @@ impl Context {
             if left_behind.peek().is_none() {
                 return false;
             }
-            // If a member with the former name still runs, the machine was not rebooted, and the other member has moved away.
-            // But a member that is down also seems to run until `dead_after` has passed.
+            // If a member with the former name still runs, the machine was not rebooted, and the other member
+            // has moved away. But a member that is down also seems to run until `dead_after` has passed.
             let is_recent = self.now.since(*since) < self.config.dead_after;
             is_recent || !left_behind.any(is_in_contact)
         });

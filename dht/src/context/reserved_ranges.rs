@@ -36,7 +36,8 @@ impl ReservedRanges {
         self.ranges.is_empty()
     }
 
-    /// Reserves a range, unless the transaction has done that already. Further pages therefore do not extend its turn.
+    /// Reserves a range, unless the transaction has done that already. Further pages therefore do not extend
+    /// its turn.
     pub(crate) fn add(&mut self, now: Time, config: &Config, reservation: &RangeReservation) {
         let RangeReservation { span, turn } = reservation;
         self.clock_us = self.clock_us.max(turn.clock_us);
@@ -53,7 +54,8 @@ impl ReservedRanges {
         }
     }
 
-    /// The start of the youngest transaction before `before_us` that has reserved the key, with any turn or with a long one.
+    /// The start of the youngest transaction before `before_us` that has reserved the key, with any turn or
+    /// with a long one.
     #[inline]
     pub(crate) fn last_before(&self, key: &Key, before_us: u64, needs_long_turn: bool) -> Option<u64> {
         let is_in_the_way = |range: &&ReservedRange| {

@@ -16,8 +16,8 @@
 use ring::RingId;
 use store::restore::RestoreState;
 
-/// The last six hex digits of the id of a ring that was created to await a restore. Such ids are on disk, so this must not
-/// change.
+/// The last six hex digits of the id of a ring that was created to await a restore. Such ids are on disk, so
+/// this must not change.
 const MARK: u64 = 0xba_c0de;
 const MARK_MASK: u64 = 0xff_ffff;
 
@@ -48,7 +48,8 @@ enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RestoreWait {
     state: State,
-    /// The last stage at which a partition was seen open. `None` in a marked ring, until this node has seen one.
+    /// The last stage at which a partition was seen open. `None` in a marked ring, until this node has seen
+    /// one.
     opened: Option<u64>,
     /// The last stage at which one was seen closed.
     closed: u64,
@@ -76,8 +77,8 @@ impl RestoreWait {
         self.state == State::Demoted
     }
 
-    /// Updates the state from one partition's. One is enough, because a restore opens no partition before all are loaded.
-    /// `is_in_use` says whether the partition has a client's key, lease or lock.
+    /// Updates the state from one partition's. One is enough, because a restore opens no partition before all
+    /// are loaded. `is_in_use` says whether the partition has a client's key, lease or lock.
     #[inline]
     pub(crate) fn observe(&mut self, restore: RestoreState, is_in_use: impl FnOnce() -> bool) {
         let stage = restore.stage();
@@ -88,7 +89,8 @@ impl RestoreWait {
             RestoreState::Loading(_) | RestoreState::Standby(_) => self.close(State::Closed, stage),
             RestoreState::Demoted { .. } => self.close(State::Demoted, stage),
             RestoreState::None | RestoreState::Finished(_) if self.is_demoted() && stage < self.closed => {}
-            // An empty partition that no restore has touched shows nothing. One that is in use shows that the ring is open.
+            // An empty partition that no restore has touched shows nothing. One that is in use shows that the
+            // ring is open.
             RestoreState::None if !is_in_use() => {}
             RestoreState::None | RestoreState::Finished(_) => {
                 *self = RestoreWait { state: State::Open, opened: Some(stage), closed: stage };

@@ -24,43 +24,50 @@ pub(crate) enum Timing {
     Reply,
     /// The same three round trips for one try of a client's operation that is forwarded to this node.
     Attempt(NodeId),
-    /// The first few followers' confirmations that this node still leads many partitions, before more are asked.
+    /// The first few followers' confirmations that this node still leads many partitions, before more are
+    /// asked.
     LeadershipCheck,
     /// A transfer of leadership, before it is tried again.
     LeaderTransfer(NodeId),
     /// A change of members, and the check that may propose the next one.
     Reconfiguration,
-    /// A failover and the gossip of its result, which takes another round whenever a ring doubles beyond six members.
+    /// A failover and the gossip of its result, which takes another round whenever a ring doubles beyond six
+    /// members.
     Failover,
     /// How long messages travel through a third node, before the direct link is reported as broken.
     BrokenLink,
     /// The silence of a member, before an operator may remove it.
     Death(NodeId),
-    /// The least pause between two greetings, in which nodes exchange their versions and state, if other traffic causes them.
+    /// The least pause between two greetings, in which nodes exchange their versions and state, if other
+    /// traffic causes them.
     Greeting(NodeId),
     /// The next chunk of a snapshot, or its ack.
     SnapshotChunk(NodeId),
-    /// The answer to a joining node's lookup in Chord, the routing overlay. Without one, it starts its own overlay, which
-    /// merges later.
+    /// The answer to a joining node's lookup in Chord, the routing overlay. Without one, it starts its own
+    /// overlay, which merges later.
     ChordJoin,
-    /// The time that each node gets to found a lost ring again, before the next one in the order of their ids may.
+    /// The time that each node gets to found a lost ring again, before the next one in the order of their ids
+    /// may.
     BootstrapTurn,
-    /// At a leaving node, the news that the other members are leaving too. Until then it admits no joining node.
+    /// At a leaving node, the news that the other members are leaving too. Until then it admits no joining
+    /// node.
     LeaveNotice,
-    /// The operations that are still on their way to a leaving node which has handed its replicas over, before it exits.
+    /// The operations that are still on their way to a leaving node which has handed its replicas over,
+    /// before it exits.
     LeaveLinger,
     /// The same for a stopping node, which also has to learn which others are stopping.
     StopLinger,
-    /// The check that this node still leads, before it expires keys or leases. A longer check suggests that the quorum was
-    /// gone.
+    /// The check that this node still leads, before it expires keys or leases. A longer check suggests that
+    /// the quorum was gone.
     ExpiryCheck,
-    /// The repetition of a lease renewal that was lost while the quorum was gone. Expiries pause for this long.
+    /// The repetition of a lease renewal that was lost while the quorum was gone. Expiries pause for this
+    /// long.
     Renewal,
     /// The wait of an older transaction, before it aborts the holder of a lock. Most holders finish sooner.
     /// A deadlock lasts this long, so neither a stall nor one slow member may prolong it.
     Wound,
-    /// A check that this node's replicas are current, and the arrival of the entries that they lack. The next check replaces
-    /// it.
+    /// A check that this node's replicas are current, and the arrival of the entries that they lack. The next
+    /// check replaces it.
     Freshness,
 }
 
@@ -68,14 +75,16 @@ impl Context {
     /// How long to wait: the time that is enough on a local network, and the round trips that are needed.
     pub(crate) fn timeout(&self, timing: Timing) -> Duration {
         let (config, farthest, ms) = (&self.config, self.round_trip_max(), Duration::from_millis);
-        // `for_retries` caps a round trip, since the estimate of a broken link can stay high, and an early retry does no harm.
+        // `for_retries` caps a round trip, since the estimate of a broken link can stay high, and an early
+        // retry does no harm.
         let to = |id| self.round_trip(id);
         let gossip_rounds = || (self.members.in_ring().count() / 6).max(1).ilog2();
         match timing {
             Timing::AdminReply => ms(700) + farthest * 4,
             Timing::AdminRound => ms(2000) + farthest * 4,
             Timing::Reply => config.attempt_timeout + for_retries(farthest) * 3,
-            // If this node is the leader itself, it still needs a quorum, which may include the farthest member.
+            // If this node is the leader itself, it still needs a quorum, which may include the farthest
+            // member.
             Timing::Attempt(id) => for_retries(if id == self.me.id { farthest } else { to(id) }) * 3,
             Timing::LeadershipCheck => ms(20) + farthest,
             Timing::LeaderTransfer(id) => ms(500) + to(id) * 2,
@@ -102,7 +111,8 @@ impl Context {
         self.members.round_trip(id).unwrap_or_default()
     }
 
-    /// The round trip within which this node reaches half of the ring, or zero if that is unknown or negligible.
+    /// The round trip within which this node reaches half of the ring, or zero if that is unknown or
+    /// negligible.
     pub(crate) fn distance(&self) -> Duration {
         Duration::from_millis(self.members.me().fitness().and_then(|f| f.distance_ms).unwrap_or(0).into())
     }

@@ -26,16 +26,19 @@ impl Context {
         Some(origin_ms.saturating_add(time.0 / 1000))
     }
 
-    /// The lowest version at which a new leader may continue a log with these members and this last `version`. `None` unless an operator has repaired
-    /// the data directory of one of them with `kvnode data recover`.
+    /// The lowest version at which a new leader may continue a log with these members and this last
+    /// `version`. `None` unless an operator has repaired the data directory of one of them with
+    /// `kvnode data recover`.
     ///
-    /// The repair may have dropped the end of the log. Those entries were written before the repaired member's present *boot*
-    /// (start of its process), so their versions are below the clock's version of any time since that boot.
+    /// The repair may have dropped the end of the log. Those entries were written before the repaired
+    /// member's present *boot* (start of its process), so their versions are below the clock's version of any
+    /// time since that boot.
     pub(crate) fn version_after_repair(&self, nodes: &[NodeRef], version: Index) -> Option<Index> {
-        // The high bits of a member's gossiped incarnation count its boots. A repair adds `RECOVERY_BOOTS` (a thousand) to
-        // that count, so a count this high is taken as the sign of a repair.
+        // The high bits of a member's gossiped incarnation count its boots. A repair adds `RECOVERY_BOOTS` (a
+        // thousand) to that count, so a count this high is taken as the sign of a repair.
         let is_repaired = |member: &&MemberInfo| member.incarnation >> BOOT_SHIFT >= RECOVERY_BOOTS;
-        // A time by which the member had booted. For another node, that is when it first answered this node's greeting.
+        // A time by which the member had booted. For another node, that is when it first answered this node's
+        // greeting.
         let booted_by = |member: &MemberInfo| match member.node.id {
             id if id == self.me.id => self.started_at,
             id => self.peers.verified_at(id).unwrap_or(self.now),

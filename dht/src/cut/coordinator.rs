@@ -80,8 +80,8 @@ struct CutAttempt {
     /// The partitions that no reply in this phase has named.
     missing: PartitionSet,
     began: Time,
-    /// The longest that the nodes can have held back writes: at first the limit on their holds, and in the second phase at most
-    /// the duration of the first.
+    /// The longest that the nodes can have held back writes: at first the limit on their holds, and in the
+    /// second phase at most the duration of the first.
     hold: Duration,
     /// When the current phase fails.
     deadline: Time,
@@ -95,21 +95,23 @@ pub(super) struct CutCoordinator {
     /// The oldest first.
     links: VecDeque<LinkRequest>,
     attempt: Option<CutAttempt>,
-    /// The latest snapshots that were answered. A gateway may repeat its request before that answer arrives, and gets it again.
+    /// The latest snapshots that were answered. A gateway may repeat its request before that answer arrives,
+    /// and gets it again.
     opened: VecDeque<ClientSnapshotId>,
     /// The same for the latest link, with the number of its request.
     opened_link: Option<(u64, ChainCut)>,
     /// No cut begins before this time, so that holds do not starve writes.
     paused_until: Time,
-    /// Why the last cut has failed, or `Pause` if it has not. Gateways get it as the reason why their requests wait.
+    /// Why the last cut has failed, or `Pause` if it has not. Gateways get it as the reason why their
+    /// requests wait.
     obstacle: CutObstacle,
     /// How long it last took to pin every partition, but at most that cut's limit on holds.
     pin_time: Duration,
 }
 
 impl CutCoordinator {
-    /// Queues a request for a snapshot, or answers its repetition. Each user may keep only a share of the open cuts, and
-    /// `has_share` says whether this request's user may have another.
+    /// Queues a request for a snapshot, or answers its repetition. Each user may keep only a share of the
+    /// open cuts, and `has_share` says whether this request's user may have another.
     pub(super) fn on_open(
         &mut self,
         ctx: &mut Context,
@@ -147,11 +149,13 @@ impl CutCoordinator {
         }
     }
 
-    /// The limit on the holds of the next cut: `HOLD_MIN`, plus twice the time that the first phase is expected to take.
+    /// The limit on the holds of the next cut: `HOLD_MIN`, plus twice the time that the first phase is
+    /// expected to take.
     ///
-    /// If a leader fails during the cut, writes wait this long, and the following pause is `PAUSE_FACTOR` times as long. So one
-    /// stall must not raise the limit much. For example, if pinning took 5 ms, the limit is 80 + 2 * 5 = 90 ms. If it then takes a
-    /// second, `pin_time` counts only those 90 ms, and the next limit is 260 ms.
+    /// If a leader fails during the cut, writes wait this long, and the following pause is `PAUSE_FACTOR`
+    /// times as long. So one stall must not raise the limit much. For example, if pinning took 5 ms, the
+    /// limit is 80 + 2 * 5 = 90 ms. If it then takes a second, `pin_time` counts only those 90 ms, and the
+    /// next limit is 260 ms.
     fn hold_limit(&self, ctx: &Context) -> Duration {
         // A member's *distance* is its shortest recent round trip, which a single stall does not raise.
         let farthest = ctx.members.in_ring().filter_map(|m| ctx.members.get(m.node.id)?.distance()).max();
@@ -168,8 +172,8 @@ impl CutCoordinator {
         let nodes = ring_members(ctx).into_iter().filter(|node| ctx.member(node.id).votes(Vote::Possibly));
         let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
         let link = (!self.links.is_empty()).then(|| ChainCut { pin: link_pin(cut), nodes: Vec::new() });
-        // Moving a partition to other nodes adds to its log even during a hold, which fails the cut with `Changed`. After such a
-        // failure, a link's cut asks the leaders to postpone their moves.
+        // Moving a partition to other nodes adds to its log even during a hold, which fails the cut with
+        // `Changed`. After such a failure, a link's cut asks the leaders to postpone their moves.
         let postpones_moves = self.obstacle == CutObstacle::Changed;
         let message = match link {
             Some(_) => CutMessage::PinLink(cut, hold, postpones_moves),
@@ -188,7 +192,8 @@ impl CutCoordinator {
         });
     }
 
-    /// Handles a node's reply in the first phase, which ends when every partition is pinned or every node has replied.
+    /// Handles a node's reply in the first phase, which ends when every partition is pinned or every node has
+    /// replied.
     pub(super) fn on_pinned(&mut self, ctx: &mut Context, from: NodeRef, cut: u64, pins: CutPins) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.cut == cut) else { return };
         let CutPhase::Pin(pinned) = &mut attempt.phase else { return };
@@ -204,7 +209,8 @@ impl CutCoordinator {
         }
     }
 
-    /// Fixes which readers share the cut (invariant 1), and asks the nodes with pins to confirm them and to end their holds.
+    /// Fixes which readers share the cut (invariant 1), and asks the nodes with pins to confirm them and to
+    /// end their holds.
     fn begin_confirm_phase(&mut self, ctx: &mut Context, pinned: Vec<(NodeRef, CutPins)>) {
         let Some(attempt) = &mut self.attempt else { return };
         // Every partition is pinned, so the nodes that have not replied are not needed.
@@ -213,8 +219,9 @@ impl CutCoordinator {
         }
         attempt.hold = attempt.hold.min(ctx.now.since(attempt.began));
         self.pin_time = attempt.hold;
-        // A node limits its open cuts, and refuses a further one with `TooMany`. It does not apply that limit to a link's cut. So
-        // after such a refusal, readers must not share a link's cut, or they would get around the limit.
+        // A node limits its open cuts, and refuses a further one with `TooMany`. It does not apply that limit
+        // to a link's cut. So after such a refusal, readers must not share a link's cut, or they would get
+        // around the limit.
         let admits_readers = attempt.link.is_none() || self.obstacle != CutObstacle::TooMany;
         let readers = admits_readers.then_some(&self.readers).into_iter().flatten();
         let readers: Vec<_> = readers.map(|(id, reader)| (*id, reader.terms)).collect();
@@ -224,10 +231,12 @@ impl CutCoordinator {
         let undecided = undecided_transactions(&pinned);
         for (node, pins) in pinned {
             let confirmation = CutConfirmation {
-                // Identifies the reported pins, in case a duplicate of `Pin` has made the node pin again (invariant 3).
+                // Identifies the reported pins, in case a duplicate of `Pin` has made the node pin again
+                // (invariant 3).
                 nonce: pins.nonce,
-                // The receiver has to prove that it still leads, and can use this as this node's vote. The count rises whenever
-                // this node promises a Paxos ballot that supersedes one of the receiver's, so an unchanged count means support.
+                // The receiver has to prove that it still leads, and can use this as this node's vote. The
+                // count rises whenever this node promises a Paxos ballot that supersedes one of the
+                // receiver's, so an unchanged count means support.
                 promise_count: ctx.process.promise_count(node.id),
                 // The node reads the new values of these transactions from their locks.
                 committed: pins.locked_by.into_iter().filter(|tx| !undecided.contains(tx)).collect(),
@@ -238,7 +247,8 @@ impl CutCoordinator {
         }
     }
 
-    /// Like `on_confirmed`, for a link's cut. It also records which node has which pins, so that the backup can read them.
+    /// Like `on_confirmed`, for a link's cut. It also records which node has which pins, so that the backup
+    /// can read them.
     pub(super) fn on_link_confirmed(
         &mut self,
         ctx: &mut Context,
@@ -259,8 +269,8 @@ impl CutCoordinator {
         self.on_confirmed(ctx, from, cut, &partitions, pause);
     }
 
-    /// Handles a node's reply in the second phase. `partitions` are those that it still leads and that have not changed. The node
-    /// takes part in no further cut for the time `pause`.
+    /// Handles a node's reply in the second phase. `partitions` are those that it still leads and that have
+    /// not changed. The node takes part in no further cut for the time `pause`.
     pub(super) fn on_confirmed(
         &mut self,
         ctx: &mut Context,
@@ -320,13 +330,13 @@ impl CutCoordinator {
         let Some(attempt) = self.attempt.take() else { return };
         ring_members(ctx).into_iter().for_each(|node| send(ctx, node, CutMessage::Abort(attempt.cut)));
         let held = ctx.now.since(attempt.began).min(attempt.hold);
-        // Each node pauses for `PAUSE_FACTOR` times its hold, and would refuse an earlier cut. The jitter keeps two nodes that
-        // both act as the coordinator from colliding again.
+        // Each node pauses for `PAUSE_FACTOR` times its hold, and would refuse an earlier cut. The jitter
+        // keeps two nodes that both act as the coordinator from colliding again.
         let pause = held * PAUSE_FACTOR + ctx.jitter(2 * PAUSE_MIN + held);
         self.extend_pause(ctx, pause);
         self.obstacle = obstacle;
-        // A node has no room for the link's pins. Every cut would be for that link and fail, so the link leaves the queue.
-        // The snapshots then get their cuts until the link's gateway asks again.
+        // A node has no room for the link's pins. Every cut would be for that link and fail, so the link
+        // leaves the queue. The snapshots then get their cuts until the link's gateway asks again.
         if attempt.link.is_some()
             && obstacle == CutObstacle::TooMany
             && let Some(link) = self.links.pop_front()
@@ -343,8 +353,8 @@ impl CutCoordinator {
         if self.attempt.is_some() {
             return self.fail(ctx, CutObstacle::NoLeader);
         }
-        // A gateway repeats its request every `REPEAT_INTERVAL`. One that is silent for two of them has probably given up, and
-        // would never release its snapshot.
+        // A gateway repeats its request every `REPEAT_INTERVAL`. One that is silent for two of them has
+        // probably given up, and would never release its snapshot.
         self.readers.retain(|_, reader| ctx.now.since(reader.asked_at) <= 2 * REPEAT_INTERVAL);
         self.links.retain(|link| ctx.now.since(link.asked_at) <= 2 * REPEAT_INTERVAL);
         if self.has_waiting_requests() {
@@ -362,8 +372,8 @@ impl CutCoordinator {
     }
 }
 
-/// The transactions that have a lock in the cut, but whose commit decision is in none of its partitions. Their writes are not
-/// part of the cut. Every other transaction with a lock in the cut counts as committed.
+/// The transactions that have a lock in the cut, but whose commit decision is in none of its partitions.
+/// Their writes are not part of the cut. Every other transaction with a lock in the cut counts as committed.
 fn undecided_transactions(pinned: &[(NodeRef, CutPins)]) -> BTreeSet<TxId> {
     let mut undecided: BTreeSet<TxId> =
         pinned.iter().flat_map(|(_, pins)| &pins.locked_by).copied().collect();

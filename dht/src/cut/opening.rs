@@ -41,13 +41,15 @@ struct Opening<T> {
 pub(super) struct Openings {
     /// The requests for snapshots.
     waiting: BTreeMap<u64, Opening<ClientSnapshotTerms>>,
-    /// The requests for links. An incremental one has the position in the chain after which it saves the changes.
+    /// The requests for links. An incremental one has the position in the chain after which it saves the
+    /// changes.
     links: BTreeMap<u64, Opening<Option<ChainPosition>>>,
     /// When all requests are next repeated.
     wake_at: Option<Time>,
 }
 
-/// The node that probably leads the first partition. If gateways disagree about it, they only share fewer cuts.
+/// The node that probably leads the first partition. If gateways disagree about it, they only share fewer
+/// cuts.
 fn coordinator(ctx: &Context) -> NodeRef {
     let best = ctx.presumed_leader(PartitionId(0), &ctx.target_members(PartitionId(0)));
     best.filter(|node| ctx.member(node.id).is_responsive()).unwrap_or(ctx.me)
@@ -68,8 +70,8 @@ fn link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
 impl Openings {
     /// Starts to open a snapshot, unless too many requests wait.
     pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: ClientSnapshotTerms) {
-        // A user may have only a share of the open cuts. A user who has used up that share must not fill the queue with
-        // requests that cannot proceed, and so is turned away once the queue is half full.
+        // A user may have only a share of the open cuts. A user who has used up that share must not fill the
+        // queue with requests that cannot proceed, and so is turned away once the queue is half full.
         let waits_for_share = |o: &Opening<ClientSnapshotTerms>| {
             o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed
         };
@@ -124,13 +126,15 @@ impl Openings {
         self.stop_if_idle();
     }
 
-    /// Records why the coordinator has taken no cut yet, for the reply at the deadline. `reader` may also be a link's number.
+    /// Records why the coordinator has taken no cut yet, for the reply at the deadline. `reader` may also be
+    /// a link's number.
     pub(super) fn on_waiting(&mut self, reader: u64, obstacle: CutObstacle) {
         self.waiting.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
         self.links.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
     }
 
-    /// Repeats the requests. One whose deadline comes before the next repetition is answered now, so that no reply is late.
+    /// Repeats the requests. One whose deadline comes before the next repetition is answered now, so that no
+    /// reply is late.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
         if self.wake_at.take_if(|at| *at <= ctx.now).is_none() {
             return;

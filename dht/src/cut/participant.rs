@@ -49,11 +49,12 @@ use store::TxId;
 use store::backup::PinId;
 use store::chain::PartitionProgress;
 
-/// The longest pause after a hold that has delayed no write. A refused coordinator is also asked to wait this long, if the
-/// obstacle has no known end.
+/// The longest pause after a hold that has delayed no write. A refused coordinator is also asked to wait this
+/// long, if the obstacle has no known end.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// For this long, each further failed cut extends the wait of the moves. The transfers in progress have to end first.
+/// For this long, each further failed cut extends the wait of the moves. The transfers in progress have to
+/// end first.
 const MOVES_WAIT_RENEWED_MAX: Duration = Duration::from_secs(20);
 
 /// What a cut is taken for.
@@ -67,17 +68,19 @@ pub(super) enum CutPurpose {
     },
 }
 
-/// The partitions that a link has pinned, each with the log position from which the next backup of the chain continues.
+/// The partitions that a link has pinned, each with the log position from which the next backup of the chain
+/// continues.
 type LinkPartitions = Vec<(PartitionId, PartitionProgress)>;
 
 /// How far the current cut has come.
 #[derive(Debug)]
 enum Stage {
-    /// The first `done_count` partitions of `led` are pinned or left out. The next one waits for its undecided entries. `pins`
-    /// collects the reply.
+    /// The first `done_count` partitions of `led` are pinned or left out. The next one waits for its
+    /// undecided entries. `pins` collects the reply.
     Pinning { done_count: usize, pins: CutPins },
-    /// Waits for the second phase, which has to repeat the nonce of the reply. If this cut is dropped and a duplicate of the
-    /// request pins the partitions again, the new pins have another nonce, so the old confirmation does not apply to them.
+    /// Waits for the second phase, which has to repeat the nonce of the reply. If this cut is dropped and a
+    /// duplicate of the request pins the partitions again, the new pins have another nonce, so the old
+    /// confirmation does not apply to them.
     Pinned { nonce: u64 },
     /// Waits for the leadership checks.
     Confirming {
@@ -163,13 +166,14 @@ pub(super) struct CutParticipant {
     moves_run_until: Time,
 }
 
-/// The id under which the partitions know the hold of a cut. The type is shared with other backups, which can take several
-/// rounds of holds. A cut here has only one.
+/// The id under which the partitions know the hold of a cut. The type is shared with other backups, which can
+/// take several rounds of holds. A cut here has only one.
 fn hold_id(cut: u64) -> PinId {
     PinId { backup: cut, round: 0 }
 }
 
-/// The backup id under which a link's pins are kept. The snapshots' pins are kept under the id of the cut itself.
+/// The backup id under which a link's pins are kept. The snapshots' pins are kept under the id of the cut
+/// itself.
 fn link_pins_id(cut: u64) -> u64 {
     link_pin(cut).backup
 }
@@ -179,7 +183,8 @@ fn is_draining(replicas: &Replicas, LedPartition { id, last }: LedPartition) -> 
     replicas.get(id).is_some_and(|p| p.log.is_leader() && p.log.chosen() < last)
 }
 
-/// Pins one partition, and adds its locks and commit decisions to `pins`. A partition that cannot be pinned is left out.
+/// Pins one partition, and adds its locks and commit decisions to `pins`. A partition that cannot be pinned
+/// is left out.
 fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPartitions>) {
     if !p.log.is_leader() || p.records.is_restoring() || p.has_undecided_listing() {
         return;
@@ -196,7 +201,8 @@ fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPa
 }
 
 impl CutParticipant {
-    /// Handles the first phase: begins a hold of at most `hold`, and pins the partitions that this node leads.
+    /// Handles the first phase: begins a hold of at most `hold`, and pins the partitions that this node
+    /// leads.
     pub(super) fn on_pin(
         &mut self,
         ctx: &mut Context,
@@ -210,8 +216,9 @@ impl CutParticipant {
             return;
         }
         let is_link = purpose != CutPurpose::Snapshots;
-        // Each replica keeps a log of the keys that have changed, from which the next incremental backup is read. `is_watched`
-        // raises the memory limit of those logs. It is set even if this node leads nothing, since it may lead by then.
+        // Each replica keeps a log of the keys that have changed, from which the next incremental backup is
+        // read. `is_watched` raises the memory limit of those logs. It is set even if this node leads
+        // nothing, since it may lead by then.
         ctx.memory.is_watched |= is_link;
         let leading = replicas.iter().filter(|p| p.log.is_leader());
         let mut led: Vec<_> = leading.map(|p| LedPartition { id: p.id, last: p.log.last() }).collect();
@@ -223,7 +230,8 @@ impl CutParticipant {
         if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
             return send(ctx, coordinator, CutMessage::Refused(cut, obstacle, pause));
         }
-        // A cut that is still in progress is an obstacle only during its hold. After that, the new cut replaces it.
+        // A cut that is still in progress is an obstacle only during its hold. After that, the new cut
+        // replaces it.
         if let Some(abandoned) = self.current.as_ref().map(|current| current.cut) {
             self.drop_cut(ctx, replicas, abandoned);
         }
@@ -300,8 +308,9 @@ impl CutParticipant {
         }
         // Invariant 1: leadership is proved only for the partitions whose log still ends at the pinned entry.
         let is_unchanged = |p: &Partition| p.at_cut(cut).is_some_and(|view| view.index() == p.log.last());
-        // If the coordinator follows this node in a partition, its message can count as its answer to the leadership check. Its
-        // `promise_count` shows whether it has promised another leader since its last vote.
+        // If the coordinator follows this node in a partition, its message can count as its answer to the
+        // leadership check. Its `promise_count` shows whether it has promised another leader since its last
+        // vote.
         let caller = (current.coordinator.id, confirmation.promise_count);
         let proofs = LeadershipProofs::begin(ctx, replicas, caller, is_unchanged);
         // `resolve_cut` searches this list by bisection.
@@ -315,8 +324,8 @@ impl CutParticipant {
     fn end_hold(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(current) = &mut self.current else { return };
         let Some(until) = current.hold_until.take() else { return };
-        // The end of a hold proposes the writes that have waited, so a longer log counts as a delayed write (invariant 2).
-        // So does a waiting joint commit, which the next flush proposes.
+        // The end of a hold proposes the writes that have waited, so a longer log counts as a delayed write
+        // (invariant 2). So does a waiting joint commit, which the next flush proposes.
         let mut has_delayed = false;
         for LedPartition { id, last } in &current.led {
             replicas.change(*id, |p| {
@@ -362,15 +371,16 @@ impl CutParticipant {
         }
     }
 
-    /// Completes the current cut: keeps the confirmed pins, registers its snapshots, and replies to the coordinator.
+    /// Completes the current cut: keeps the confirmed pins, registers its snapshots, and replies to the
+    /// coordinator.
     fn open_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(Participation { cut, coordinator, led, link, stage, .. }) = self.current.take() else {
             return;
         };
         let Stage::Confirming { confirmation, confirmed, .. } = stage else { return };
         let CutConfirmation { committed, readers, .. } = confirmation;
-        // In a confirmed partition, the pin gets the writes of the committed transactions that had locks there. The pins of all
-        // other partitions are dropped.
+        // In a confirmed partition, the pin gets the writes of the committed transactions that had locks
+        // there. The pins of all other partitions are dropped.
         let mut resolve_pins = |pins_id: u64| {
             for LedPartition { id, .. } in &led {
                 replicas.change(*id, |p| match confirmed.contains(*id) {
@@ -385,8 +395,8 @@ impl CutParticipant {
         }
         // A replica that has moved away during the cut may be neither confirmed nor resolved.
         replicas.unpin_former(ctx, cut);
-        // `obstacle` does not apply `CUTS_MAX` to a link, so its cut may exceed that limit. It then registers no snapshots, and
-        // they cannot be read here.
+        // `obstacle` does not apply `CUTS_MAX` to a link, so its cut may exceed that limit. It then registers
+        // no snapshots, and they cannot be read here.
         let readers_max = if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 };
         let readers = readers.into_iter().take(readers_max).map(|(id, terms)| {
             (id, Reader { ends_at: ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), user: terms.user })
@@ -395,8 +405,8 @@ impl CutParticipant {
         let pause = self.paused_until.since(ctx.now);
         let reply = if let Some(mut partitions) = link {
             partitions.retain(|(id, _)| confirmed.contains(*id));
-            // Repairing a damaged replica changes values but not their versions, so the backup has to learn of the latest
-            // repair.
+            // Repairing a damaged replica changes values but not their versions, so the backup has to learn
+            // of the latest repair.
             CutMessage::LinkConfirmed(cut, ChainPins { partitions, repair: ctx.last_repair }, pause)
         } else {
             CutMessage::Confirmed(cut, confirmed, pause)
@@ -411,8 +421,9 @@ impl CutParticipant {
             .is_some_and(|reader| reader.ends_at > ctx.now)
     }
 
-    /// Whether a user may have another cut: the user reads none, or fewer than the number of cuts that could still be opened.
-    /// So no user can take all cuts. With a limit of 8, for example, the first user would get 4, and the next one 2.
+    /// Whether a user may have another cut: the user reads none, or fewer than the number of cuts that could
+    /// still be opened. So no user can take all cuts. With a limit of 8, for example, the first user would
+    /// get 4, and the next one 2.
     pub(super) fn has_share_left(&self, ctx: &Context, user: u64) -> bool {
         let held = self.open.iter().filter(|open| open.users.get(&user).is_some_and(|end| *end > ctx.now));
         held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
@@ -437,8 +448,9 @@ impl CutParticipant {
         }
     }
 
-    /// A change of a partition's leader or members fails a cut, and so can a link that transfers have filled. A new placement
-    /// causes both without a break, so after a failed cut the moves that can wait do so until the next one has ended.
+    /// A change of a partition's leader or members fails a cut, and so can a link that transfers have filled.
+    /// A new placement causes both without a break, so after a failed cut the moves that can wait do so until
+    /// the next one has ended.
     fn postpone_moves(&mut self, ctx: &mut Context, hold: Duration) {
         let is_waiting = ctx.now < ctx.moves_wait_until;
         if !is_waiting && self.moves_run_until <= ctx.now {
@@ -454,7 +466,8 @@ impl CutParticipant {
         self.moves_run_until = until + until.since(self.moves_waiting_since);
     }
 
-    /// Forgets a current or an open cut, and frees its pins. Those of a link stay if the cut was open (invariant 4).
+    /// Forgets a current or an open cut, and frees its pins. Those of a link stay if the cut was open
+    /// (invariant 4).
     fn drop_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
         if self.current.as_ref().is_some_and(|current| current.cut == cut) {
             self.end_hold(ctx, replicas);
@@ -475,7 +488,8 @@ impl CutParticipant {
         // The open cuts are in order of age, and the current one is the youngest.
         let (_, oldest) = ends.clone().next()?;
         let (earliest_end, earliest) = ends.min()?;
-        // Invariant 3: if the pins take too much memory, the oldest cut ends now, unless another is due anyway.
+        // Invariant 3: if the pins take too much memory, the oldest cut ends now, unless another is due
+        // anyway.
         let must_free_memory = earliest_end > ctx.now && replicas.cut_bytes() > replicas.cut_bytes_max(ctx);
         Some(if must_free_memory { (ctx.now, oldest) } else { (earliest_end, earliest) })
     }

@@ -22,13 +22,15 @@ use ring::PartitionId;
 
 /// What a chunk and its checkpoint cost apart from the data.
 const CHUNK_OVERHEAD_BYTES: usize = 256;
-/// The least that a batch spends on checkpoints. With less, they would be mostly the padding to whole sectors.
+/// The least that a batch spends on checkpoints. With less, they would be mostly the padding to whole
+/// sectors.
 const BUDGET_BYTES_MIN: usize = 1024;
 
-/// Adds chunks of checkpoints to the next batch, which has `written_bytes` of other data, if any checkpoint is due.
+/// Adds chunks of checkpoints to the next batch, which has `written_bytes` of other data, if any checkpoint
+/// is due.
 ///
-/// `last_change` is the number of the last batch that had more than such checkpoints. `intact_from` is the number of the first
-/// batch after all damaged parts of the WAL.
+/// `last_change` is the number of the last batch that had more than such checkpoints. `intact_from` is the
+/// number of the first batch after all damaged parts of the WAL.
 pub(super) fn rewrite_oldest(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -49,7 +51,8 @@ pub(super) fn rewrite_oldest(
         if let Some(replica) = replicas.get_mut(stream.partition) {
             let chunk_bytes = budget.min(ctx.config.snapshot_chunk_bytes_max);
             let Some(chunk) = replica.records.next_chunk(snapshot_id(stream), chunk_bytes) else {
-                // The snapshot has ended early, for example because a large collection was replaced. A later batch starts over.
+                // The snapshot has ended early, for example because a large collection was replaced. A later
+                // batch starts over.
                 journal.rewrite = None;
                 return;
             };
@@ -57,8 +60,8 @@ pub(super) fn rewrite_oldest(
             let is_last = chunk.is_last();
             journal.write_chunk(stream, chunk);
             if is_last {
-                // This record adds the Paxos state and completes the checkpoint. The replica's messages that need a sync wait for
-                // the batch `written_in`.
+                // This record adds the Paxos state and completes the checkpoint. The replica's messages that
+                // need a sync wait for the batch `written_in`.
                 journal.write_checkpoint(
                     stream,
                     &mut replica.log,
@@ -67,22 +70,24 @@ pub(super) fn rewrite_oldest(
                 replica.written_in = journal.head.batch;
             }
         } else if let Some(log) = replicas.damaged.get_mut(&stream.partition) {
-            // A replica whose data was lost to damage keeps only its Paxos state. Its checkpoint has no chunks, hence the
-            // stream id 0.
+            // A replica whose data was lost to damage keeps only its Paxos state. Its checkpoint has no
+            // chunks, hence the stream id 0.
             journal.write_checkpoint(Stream { id: 0, ..stream }, log, None);
         }
         budget = budget.saturating_sub(bytes);
     }
 }
 
-/// The further budget that the unfinished checkpoint needs if its replica keeps a history of changes for watches. The events of
-/// that history can be far larger than their log entries, and the checkpoint must gain on them in order to end. So each new
-/// event counts three times: for itself, for its key's new value, and for progress with the older data.
+/// The further budget that the unfinished checkpoint needs if its replica keeps a history of changes for
+/// watches. The events of that history can be far larger than their log entries, and the checkpoint must gain
+/// on them in order to end. So each new event counts three times: for itself, for its key's new value, and
+/// for progress with the older data.
 fn budget_for_events(ctx: &Context, replicas: &mut Replicas) -> usize {
     let Some(stream) = ctx.journal.as_ref().and_then(|journal| journal.rewrite) else { return 0 };
     let Some(replica) = replicas.get_mut(stream.partition) else { return 0 };
     let bytes = replica.records.take_new_event_bytes(snapshot_id(stream));
-    // The cap keeps the batch bounded, because a replica that catches up can apply any number of entries at once.
+    // The cap keeps the batch bounded, because a replica that catches up can apply any number of entries at
+    // once.
     bytes.saturating_mul(3).min(ctx.config.wal_batch_bytes_max.saturating_mul(2))
 }
 
@@ -101,7 +106,8 @@ fn next_stream(
     // The WAL is needed from the start of the oldest checkpoint to `head`, where the next batch begins.
     let (oldest_start, oldest) = journal.oldest_pin()?;
     let is_too_long = journal.head.position.saturating_sub(oldest_start.position) > length_max;
-    // If even the oldest checkpoint is newer than the last change, the WAL has only current checkpoints, and cannot shrink.
+    // If even the oldest checkpoint is newer than the last change, the WAL has only current checkpoints, and
+    // cannot shrink.
     let can_shrink = oldest_start.batch <= last_change;
     let is_damaged = oldest_start.batch < intact_from;
     let partition = if (is_too_long && can_shrink) || is_damaged {
@@ -119,10 +125,12 @@ fn next_stream(
     journal.rewrite
 }
 
-/// The replica whose log since its checkpoint takes the most work to replay, if all together take too much. Work is CPU time
-/// expressed in bytes. Only the work beyond a replica's size counts, because a checkpoint costs that size.
+/// The replica whose log since its checkpoint takes the most work to replay, if all together take too much.
+/// Work is CPU time expressed in bytes. Only the work beyond a replica's size counts, because a checkpoint
+/// costs that size.
 fn slowest_to_replay(ctx: &Context, journal: &Journal, replicas: &Replicas) -> Option<PartitionId> {
-    // A quick exit, because this runs in every iteration of the event loop. Most of those add no record to the batch.
+    // A quick exit, because this runs in every iteration of the event loop. Most of those add no record to
+    // the batch.
     if journal.records.is_empty()
         || journal.replay_work.values().sum::<usize>() <= ctx.config.replay_work_bytes_max
     {

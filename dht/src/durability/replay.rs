@@ -17,8 +17,8 @@
 //!
 //! The records of a shared log are passed on to its partitions as they are read. A partition skips the parts
 //! that its checkpoint has, so the checkpoints can be of any age. An offline command may find records that it
-//! cannot link to a checkpoint of their shared log. If this node is the only member, the partitions still take
-//! their parts, so a gap ends only those that had a part in it.
+//! cannot link to a checkpoint of their shared log. If this node is the only member, the partitions still
+//! take their parts, so a gap ends only those that had a part in it.
 //!
 //! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot.
 //! The replay limits their size.
@@ -92,13 +92,15 @@ pub struct ReplaySummary {
     pub replicas: usize,
     /// Replicas whose snapshot is damaged. They keep their votes, and get their data from another member.
     pub damaged: Vec<PartitionId>,
-    /// Replicas that end at a gap left by [`Replay::skip_damage`], or that it may have put out of step with their shared log.
+    /// Replicas that end at a gap left by [`Replay::skip_damage`], or that it may have put out of step with
+    /// their shared log.
     pub truncated: Vec<PartitionId>,
     /// Keys in the intact replicas.
     pub keys: usize,
     /// The memory that they take.
     pub bytes: usize,
-    /// A measure of the replay's work: the bytes that applying the commands has processed, beyond the commands themselves.
+    /// A measure of the replay's work: the bytes that applying the commands has processed, beyond the
+    /// commands themselves.
     pub work_bytes: usize,
 }
 
@@ -122,7 +124,8 @@ impl ReplayedReplica {
             // It has no data to apply them to. Its log moves on, so that its votes stay valid.
             while self.partition.log.next_decided().is_some() {}
         } else {
-            // Entries are retained without a limit on their number while sending them is cheaper than sending a snapshot.
+            // Entries are retained without a limit on their number while sending them is cheaper than sending
+            // a snapshot.
             let is_log_cheaper = self.partition.is_log_cheaper();
             self.partition.log.set_retains_all(is_log_cheaper);
             self.work_bytes += self.partition.replay_decided();
@@ -135,7 +138,8 @@ impl ReplayedReplica {
 struct ReplayedStream {
     stream: Stream,
     receiver: IncomingSnapshot,
-    /// The replica's data, once the last chunk has been read. (`Records` are keys and values, not records of the WAL.)
+    /// The replica's data, once the last chunk has been read. (`Records` are keys and values, not records of
+    /// the WAL.)
     complete: Option<Records>,
     /// The size of its chunks so far.
     bytes: usize,
@@ -152,7 +156,8 @@ pub struct Replay {
     pub(crate) shared: BTreeMap<PartitionId, (Partition, bool)>,
     /// The batches from which a replay of the shared logs can begin.
     pub(crate) bases: VecDeque<WalPosition>,
-    /// A partition can have one open stream of each kind: of its own replica, and of one that another node was sending.
+    /// A partition can have one open stream of each kind: of its own replica, and of one that another node
+    /// was sending.
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
     /// The number and the end of the last batch.
     pub(crate) last: WalPosition,
@@ -162,7 +167,8 @@ pub struct Replay {
     has_gaps: bool,
     /// The number of the last batch that was not read, because it is damaged or obsolete.
     last_missing: u64,
-    /// The undecided entries of shared logs that cannot be replayed because of a gap, each with its log and index.
+    /// The undecided entries of shared logs that cannot be replayed because of a gap, each with its log and
+    /// index.
     unlinked: Vec<(PartitionId, Index, Arc<Entry<Command>>)>,
     /// The size of the puts that were deferred since all of them were last applied.
     deferred_bytes: usize,
@@ -176,8 +182,9 @@ impl Replay {
         Replay { config: Some(Box::new(config.clone())), ..Replay::default() }
     }
 
-    /// An empty replay, for a new node that takes over the directory of `predecessor`, which has left its ring
-    /// ([`RestoreError::HasLeft`]). The ring may still wait for the predecessor, so the new node announces its retirement.
+    /// An empty replay, for a new node that takes over the directory of `predecessor`, which has left its
+    /// ring ([`RestoreError::HasLeft`]). The ring may still wait for the predecessor, so the new node
+    /// announces its retirement.
     pub fn succeeding(predecessor: NodeId) -> Replay {
         Replay { predecessor: Some(predecessor), ..Replay::default() }
     }
@@ -188,7 +195,8 @@ impl Replay {
     ///
     /// [`RestoreError::Inconsistent`] if a record does not continue its partition's log.
     pub fn apply(&mut self, batch: WriteBatch, end_position: u64) -> Result<(), RestoreError> {
-        // A batch starts where the last one has ended. The start of the first is unknown, so its end stands for it.
+        // A batch starts where the last one has ended. The start of the first is unknown, so its end stands
+        // for it.
         let is_first_batch = self.last.batch == 0;
         let start_position = if is_first_batch { end_position } else { self.last.position };
         let start = WalPosition { batch: batch.number, position: start_position };
@@ -248,8 +256,9 @@ impl Replay {
         Ok(())
     }
 
-    /// Halves the longest retained logs if together they exceed their share of the memory. Without this, a replay could need
-    /// more memory than the running node did, because the WAL also has the entries that the node had already dropped.
+    /// Halves the longest retained logs if together they exceed their share of the memory. Without this, a
+    /// replay could need more memory than the running node did, because the WAL also has the entries that the
+    /// node had already dropped.
     fn limit_logs(&mut self) {
         let bytes_max = self.log_bytes_max();
         let shared_bytes_max = bytes_max / 2 / self.shared.len().max(1);
@@ -277,7 +286,8 @@ impl Replay {
         }
     }
 
-    /// The limit on all retained logs together: the configured one, but at most half of the memory that the data leaves free.
+    /// The limit on all retained logs together: the configured one, but at most half of the memory that the
+    /// data leaves free.
     fn log_bytes_max(&self) -> usize {
         // An offline command has no settings.
         let Some(config) = &self.config else { return SURPLUS_LOG_BYTES_MAX };
@@ -287,7 +297,8 @@ impl Replay {
         config.log_bytes_max.min(config.memory_bytes_max.saturating_sub(data_bytes) / 2)
     }
 
-    /// Adds a chunk to its stream. `stream.start` is the start of the chunk's batch, and is kept only for the first chunk.
+    /// Adds a chunk to its stream. `stream.start` is the start of the chunk's batch, and is kept only for the
+    /// first chunk.
     fn apply_chunk(&mut self, stream: Stream, chunk: SnapshotChunk) {
         let key = (stream.partition, StreamKind::of(stream.id));
         // A new stream replaces one of its kind that was never completed.
@@ -304,8 +315,8 @@ impl Replay {
         }
     }
 
-    /// Replaces the partition's replica with the stream that this checkpoint completes. `stream.start` is the start of the
-    /// checkpoint's batch, and `snapshot` is the state of the Paxos log, without any data.
+    /// Replaces the partition's replica with the stream that this checkpoint completes. `stream.start` is the
+    /// start of the checkpoint's batch, and `snapshot` is the state of the Paxos log, without any data.
     fn apply_checkpoint(&mut self, stream: Stream, snapshot: LogSnapshot, times: Option<&RecordTimes>) {
         let replayed = self
             .streams
@@ -316,7 +327,8 @@ impl Replay {
             Some(ReplayedStream { complete: Some(records), stream: first_chunk, .. }) => {
                 (records, first_chunk.start, false)
             }
-            // Chunks are missing, so only the votes are left. The WAL is needed from the checkpoint's own batch on.
+            // Chunks are missing, so only the votes are left. The WAL is needed from the checkpoint's own
+            // batch on.
             Some(_) | None => (Records::default(), stream.start, true),
         };
         if let Some(times) = times {
@@ -342,14 +354,16 @@ impl Replay {
         };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
         let bytes = entries().map(|entry| size_of_val(entry) + entry.size_bytes()).sum::<usize>();
-        // Deferred puts wait until `apply_deferred`, or until an update of this replica has an entry of another kind.
+        // Deferred puts wait until `apply_deferred`, or until an update of this replica has an entry of
+        // another kind.
         let is_deferred = !replica.is_damaged && entries().all(is_plain_put);
         if let Some(times) = times {
             replica.partition.note_written(&update, times.unix_ms);
         }
         let continues_log = replica.partition.log.replay(update);
         replica.ends_at_gap = !continues_log;
-        // The WAL may begin with a checkpoint that is obsolete, and lack the base for the parts after it. `check_complete` tells.
+        // The WAL may begin with a checkpoint that is obsolete, and lack the base for the parts after it.
+        // `check_complete` tells.
         if replica.ends_at_gap && !self.has_gaps && replica.partition.log.shared_log().is_none() {
             return Err(RestoreError::Inconsistent);
         }
@@ -376,7 +390,8 @@ impl Replay {
         }
     }
 
-    /// Continues a shared log, and passes its decided parts to their partitions. A release is in the partition's own records.
+    /// Continues a shared log, and passes its decided parts to their partitions. A release is in the
+    /// partition's own records.
     fn apply_shared_update(
         &mut self,
         id: PartitionId,
@@ -432,8 +447,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Passes the unlinked entries up to `chosen` to their partitions, if the log has only one member. With several, an entry
-    /// could be that of a deposed leader, which only the missing records would show.
+    /// Passes the unlinked entries up to `chosen` to their partitions, if the log has only one member. With
+    /// several, an entry could be that of a deposed leader, which only the missing records would show.
     fn decide_unlinked(&mut self, id: PartitionId, chosen: Index) {
         for (_, _, entry) in self.unlinked.extract_if(.., |(log, index, _)| *log == id && *index <= chosen) {
             for part in entry.parts() {
@@ -447,7 +462,8 @@ impl Replay {
         }
     }
 
-    /// At the end of the WAL, applies all entries of the shared log whose only member is this node. Its own vote decides them.
+    /// At the end of the WAL, applies all entries of the shared log whose only member is this node. Its own
+    /// vote decides them.
     fn decide_own_entries(&mut self) {
         let own = self
             .shared
@@ -517,8 +533,8 @@ impl Replay {
         self.node.as_ref()
     }
 
-    /// Whether the ring may have acknowledged a write. Deferred puts and damaged replicas count, because their keys are not
-    /// visible in the replicas' data.
+    /// Whether the ring may have acknowledged a write. Deferred puts and damaged replicas count, because
+    /// their keys are not visible in the replicas' data.
     pub fn may_have_data(&self) -> bool {
         self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
             || self.deferred_bytes > 0
@@ -544,10 +560,12 @@ impl Replay {
             .map(|(id, replica)| (*id, &replica.partition.log))
     }
 
-    /// For offline recovery: the batches of a new WAL with this state. The first has the node's own state and the shared logs, and each further one
-    /// has a replica. There are none if the node's own state is missing.
+    /// For offline recovery: the batches of a new WAL with this state. The first has the node's own state and
+    /// the shared logs, and each further one has a replica. There are none if the node's own state is
+    /// missing.
     ///
-    /// The node's peers accept that WAL even if they remember a later one, and the node no longer counts itself as removed.
+    /// The node's peers accept that WAL even if they remember a later one, and the node no longer counts
+    /// itself as removed.
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
         self.release_own_partitions();
         self.apply_deferred();
@@ -568,8 +586,9 @@ impl Replay {
         batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
     }
 
-    /// Returns the partitions whose only member is this node to their own logs, and drops their shared log. One that is out of
-    /// step would otherwise wait for a release at an index that it never reaches. With other members, that needs a salvage.
+    /// Returns the partitions whose only member is this node to their own logs, and drops their shared log.
+    /// One that is out of step would otherwise wait for a release at an index that it never reaches. With
+    /// other members, that needs a salvage.
     fn release_own_partitions(&mut self) {
         self.decide_own_entries();
         let me = self.node.as_ref().map(|node| node.id);
@@ -591,8 +610,8 @@ fn undecided_entries(shared: &Partition) -> impl Iterator<Item = (PartitionId, I
 
 /// The node's own state, changed so that it no longer counts as an old copy or as removed.
 fn recovered_node(mut node: NodeRecord) -> NodeRecord {
-    // A node numbers its starts (boots), and its peers refuse a directory that is older than the last boot that they remember. So
-    // the number skips far ahead.
+    // A node numbers its starts (boots), and its peers refuse a directory that is older than the last boot
+    // that they remember. So the number skips far ahead.
     let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
     node.boots = vec![BootMark { boot, token: 0, batch: 0 }];
     node.is_outdated = false;
@@ -601,7 +620,8 @@ fn recovered_node(mut node: NodeRecord) -> NodeRecord {
     node
 }
 
-/// The WAL records from which a replay rebuilds this replica. `stream_number` must be unique in the new WAL, and not 0.
+/// The WAL records from which a replay rebuilds this replica. `stream_number` must be unique in the new WAL,
+/// and not 0.
 fn encode_replica(replica: ReplayedReplica, stream_number: u64) -> Vec<WalRecord> {
     let ReplayedReplica { mut partition, is_damaged, .. } = replica;
     // A journal collects the WAL records of a running node. Here a temporary one serves as the encoder.

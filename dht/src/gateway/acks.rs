@@ -28,7 +28,8 @@ use store::{Action, Change, Condition, SessionSeq};
 const LARGE_BYTES: usize = 4 << 10;
 /// Small results are not tracked while a session has fewer unacknowledged ones than this.
 const UNTRACKED_MAX: u64 = 16;
-/// How long an empty commit waits, so that a further write can make it needless, or it can cover several results.
+/// How long an empty commit waits, so that a further write can make it needless, or it can cover several
+/// results.
 const DELAY: Duration = Duration::from_millis(200);
 /// The pause after an operation without a result, during which its partition may recover.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -84,9 +85,9 @@ impl CacheEffect {
 }
 
 impl Acks {
-    /// Tracks the result of an operation that has ended, forgets the results that it has acknowledged, and schedules an empty
-    /// commit if the rest is large. `is_session_open` says whether the operation's session is still the partition's current
-    /// one.
+    /// Tracks the result of an operation that has ended, forgets the results that it has acknowledged, and
+    /// schedules an empty commit if the rest is large. `is_session_open` says whether the operation's session
+    /// is still the partition's current one.
     pub(super) fn on_end(
         &mut self,
         now: Time,

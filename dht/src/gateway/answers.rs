@@ -11,8 +11,8 @@ use messages::message::AttemptResult;
 use ring::{PartitionId, Time};
 use store::CommandResult;
 
-/// An answer counts for this fraction of the interval between pings. The transactions that begin so soon after the loss of
-/// a quorum keep their locks for the whole outage, like those that were under way.
+/// An answer counts for this fraction of the interval between pings. The transactions that begin so soon
+/// after the loss of a quorum keep their locks for the whole outage, like those that were under way.
 const RECENT_DIVISOR: u32 = 5;
 
 /// Until when the last answer of each partition counts, by the partition's index.
@@ -33,8 +33,9 @@ impl RecentAnswers {
     }
 }
 
-/// Whether a result shows that its partition had a quorum just now. Conflicts do not, because a leader reports some without
-/// asking its followers. Queries do not, because one may be a long poll, whose leader checked its quorum only when it began.
+/// Whether a result shows that its partition had a quorum just now. Conflicts do not, because a leader
+/// reports some without asking its followers. Queries do not, because one may be a long poll, whose leader
+/// checked its quorum only when it began.
 fn proves_quorum(result: &OperationResult) -> bool {
     let OperationResult::Answered(answer) = result else { return false };
     if let AttemptResult::Applied(applied) = answer {

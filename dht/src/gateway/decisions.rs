@@ -66,7 +66,8 @@ impl Gateway {
             let Some(seq) =
                 self.sessions.find(SessionKey::decisions(partition), session_id).next_seq(NO_OPERATION)
             else {
-                // The session is closed, or may have been. It stays in `released_at`, so the next round tries again.
+                // The session is closed, or may have been. It stays in `released_at`, so the next round tries
+                // again.
                 self.open_session(ctx, SessionKey::decisions(partition));
                 continue;
             };
@@ -85,7 +86,8 @@ impl Gateway {
                 .find(SessionKey::decisions(ack.partition), ack.session)
                 .complete(ack.session, ack.seq);
         } else {
-            // The acknowledgement may be lost. Releasing the empty commit's own id schedules another empty commit.
+            // The acknowledgement may be lost. Releasing the empty commit's own id schedules another empty
+            // commit.
             self.release_decision(ctx, ack);
         }
     }

@@ -34,7 +34,8 @@ impl Gateway {
             Some(result) => self.complete(ctx, op_id, OperationResult::Answered(result)),
             None => {
                 pending.operation = ordinary_read;
-                // The leader has answered. An attempt that seemed unanswered would turn a later overload into a lack of quorum.
+                // The leader has answered. An attempt that seemed unanswered would turn a later overload into
+                // a lack of quorum.
                 pending.unanswered.clear();
                 self.send_attempt(ctx, op_id);
             }

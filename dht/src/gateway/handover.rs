@@ -13,12 +13,12 @@ use messages::link::SMALL_BYTES_MAX;
 use ring::{NodeRef, PartitionId};
 
 impl Gateway {
-    /// Handles the news that `successor` takes over a partition: caches it as the leader, and sends it the pending small
-    /// writes.
+    /// Handles the news that `successor` takes over a partition: caches it as the leader, and sends it the
+    /// pending small writes.
     pub(crate) fn on_successor(&mut self, ctx: &mut Context, id: PartitionId, successor: NodeRef) {
-        // The successor queues only small writes, and an operation is a write if it has an action. A write is sent again only
-        // if its latest attempt went to another node and is unanswered. One that is backing off will find the new leader in
-        // the cache.
+        // The successor queues only small writes, and an operation is a write if it has an action. A write is
+        // sent again only if its latest attempt went to another node and is unanswered. One that is backing
+        // off will find the new leader in the cache.
         let is_misdirected = |pending: &&PendingOperation| {
             pending.partition == id
                 && pending.operation.action().is_some()

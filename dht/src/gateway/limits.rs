@@ -18,8 +18,9 @@ use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
-/// Prepares the *updates* of a collection's transaction, which compute a key's new value from its current one. Each gets this
-/// node's limit on the size of a value, and the form that refuses a sum which is not finite.
+/// Prepares the *updates* of a collection's transaction, which compute a key's new value from its current
+/// one. Each gets this node's limit on the size of a value, and the form that refuses a sum which is not
+/// finite.
 pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match op {
@@ -72,7 +73,8 @@ pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Opt
     check(&ctx.config, collection, None)
 }
 
-/// Fails if the ring has no such partition. The caller then took the number of partitions from a ring that this node has left.
+/// Fails if the ring has no such partition. The caller then took the number of partitions from a ring that
+/// this node has left.
 fn known_partition(ctx: &Context, partition: PartitionId) -> Result<PartitionId, Failure> {
     if ctx.partitions.contains(partition) {
         Ok(partition)
@@ -86,7 +88,8 @@ pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option
     (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
 }
 
-/// The reason to reject a request on this collection, if there is one. Without an `edit`, only the name is checked.
+/// The reason to reject a request on this collection, if there is one. Without an `edit`, only the name is
+/// checked.
 pub(crate) fn check_edit(
     config: &Config,
     collection: &Key,
@@ -152,7 +155,8 @@ pub(crate) fn range_too_long(config: &Config, span: &KeyRange) -> Option<Failure
     start_too_long(config, &span.from).or_else(|| start_too_long(config, end?))
 }
 
-/// The reason to reject a bound for its length. The bound just after a key is that key and a zero byte, which is not counted.
+/// The reason to reject a bound for its length. The bound just after a key is that key and a zero byte, which
+/// is not counted.
 fn start_too_long(config: &Config, from: &Key) -> Option<Failure> {
     let from = from.as_bytes();
     key_too_long(config, &Key::new(from.strip_suffix(b"\0").unwrap_or(from)))
@@ -181,7 +185,8 @@ pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<Partiti
     known_partition(ctx, partition)
 }
 
-/// The reason to reject a client's operation on this key, if there is one. Without a `change`, only the key is checked.
+/// The reason to reject a client's operation on this key, if there is one. Without a `change`, only the key
+/// is checked.
 pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Option<Failure> {
     if key.is_reserved() {
         return Some(Failure::KeyReserved);

@@ -43,8 +43,8 @@ impl Gateway {
         }
     }
 
-    /// The sequence number for the next attempt of a write. It also starts to open the session if that is needed. `None` means
-    /// that the write is not sent now, and waits for the opening.
+    /// The sequence number for the next attempt of a write. It also starts to open the session if that is
+    /// needed. `None` means that the write is not sent now, and waits for the opening.
     #[inline]
     pub(super) fn seq_for_attempt(
         &mut self,
@@ -59,8 +59,9 @@ impl Gateway {
         // A write gets its number once, and keeps it in later attempts.
         if pending.seq.is_none() && !awaits_confirmation {
             if session.needs_name() {
-                // A name includes a *generation*. A partition refuses old generations (`NameSpent`), so that a late duplicate of an
-                // opening cannot reopen a closed session. `generation_floor` is the highest one that is known to be refused.
+                // A name includes a *generation*. A partition refuses old generations (`NameSpent`), so that
+                // a late duplicate of an opening cannot reopen a closed session. `generation_floor` is the
+                // highest one that is known to be refused.
                 let generation = self.generation_floor.saturating_add(1);
                 session.set_name(SessionName {
                     session: ctx.rng.next_u64(),
@@ -68,21 +69,25 @@ impl Gateway {
                     generation,
                 });
             }
-            // This is `None` if the session is doubted, or has no ID yet because the partition is to choose it.
+            // This is `None` if the session is doubted, or has no ID yet because the partition is to choose
+            // it.
             pending.seq = session.next_seq(op_id);
             pending.awaits_opening = false;
         }
-        // Each attempt also says up to which number the writes have ended, so that the partition can drop their cached results.
+        // Each attempt also says up to which number the writes have ended, so that the partition can drop
+        // their cached results.
         let seq = pending.seq.map(|seq| SessionSeq { acked_up_to: session.acked_up_to(seq.session), ..seq });
         // The usual case: the write has a number, and its session is not waiting for its first confirmation.
         if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
             return seq;
         }
-        // Otherwise the session has to be opened. A write with a number is sent early, unless `awaits_opening` is set,
-        // for example because an earlier attempt has overtaken the opening (`retry_if_early`).
+        // Otherwise the session has to be opened. A write with a number is sent early, unless
+        // `awaits_opening` is set, for example because an earlier attempt has overtaken the opening
+        // (`retry_if_early`).
         let early_seq = if pending.awaits_opening { None } else { seq };
         if early_seq.is_some() {
-            // `attempt` counts the attempts so far, so the one that is about to be sent is the last early one.
+            // `attempt` counts the attempts so far, so the one that is about to be sent is the last early
+            // one.
             pending.early_attempts = pending.attempt + 1;
         } else {
             // The end of the opening continues the write. This timer only enforces its deadline.
@@ -93,14 +98,15 @@ impl Gateway {
         early_seq
     }
 
-    /// Handles the answer `Closed` to an attempt. Returns true if the attempt was early, and so may merely have overtaken the
-    /// opening. The write then waits for the opening, and is sent again (invariant 1).
+    /// Handles the answer `Closed` to an attempt. Returns true if the attempt was early, and so may merely
+    /// have overtaken the opening. The write then waits for the opening, and is sent again (invariant 1).
     pub(super) fn retry_if_early(&mut self, ctx: &mut Context, op_id: u64, attempt: u32) -> bool {
         let Some(pending) = self.pending.get_mut(Gateway::slot_of(op_id)).and_then(Option::as_mut) else {
             return false;
         };
         let session = self.sessions.get(SessionKey::ordinary(pending.partition));
-        // `is_open_as` only says that the write's session is still the gateway's current one. If it is not, it has really ended.
+        // `is_open_as` only says that the write's session is still the gateway's current one. If it is not,
+        // it has really ended.
         let is_early = attempt <= pending.early_attempts
             && pending.seq.is_some_and(|seq| session.is_open_as(seq.session));
         pending.awaits_opening |= is_early;

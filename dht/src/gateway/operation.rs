@@ -28,9 +28,11 @@ pub(crate) enum Waiter {
     Client(messages::api::RequestId),
     /// A client's edit of a collection that only reads, and runs as a query.
     ReadOnlyEdit(messages::api::RequestId),
-    /// A client's request for the point of this partition, with its transaction's start time if it also reserves keys.
+    /// A client's request for the point of this partition, with its transaction's start time if it also
+    /// reserves keys.
     Point(messages::api::RequestId, PartitionId, Option<u64>),
-    /// A transaction coordinator on this node: the id of its *job* (one attempt at a request), and the operation's index in it.
+    /// A transaction coordinator on this node: the id of its *job* (one attempt at a request), and the
+    /// operation's index in it.
     Coordinator(u64, usize),
     /// The job with this id, which asks whether another copy of its commit's request was applied.
     Inquiry(u64),
@@ -40,7 +42,8 @@ pub(crate) enum Waiter {
     TxRecovery(PartitionId, TxId, Time),
     /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
     Orphan(TxId, PartitionId),
-    /// This node, which has asked this partition to discard old revisions or events, because they take too much memory.
+    /// This node, which has asked this partition to discard old revisions or events, because they take too
+    /// much memory.
     Compaction(PartitionId),
     /// This gateway, for an empty write that only acknowledges large cached results.
     Ack,
@@ -48,9 +51,11 @@ pub(crate) enum Waiter {
     DecisionAck(TxId),
     /// A phase of a backup or restore that this node coordinates, and the operation's partition.
     Backup(u64, PartitionId),
-    /// The read with this id, which would accept a stale answer from one replica, but has also asked the leader.
+    /// The read with this id, which would accept a stale answer from one replica, but has also asked the
+    /// leader.
     StaleRead(u64),
-    /// A request that reads or changes the *layout*: the number of copies of each partition, and the rule that places them.
+    /// A request that reads or changes the *layout*: the number of copies of each partition, and the rule
+    /// that places them.
     Layout(messages::api::RequestId),
 }
 
@@ -59,11 +64,12 @@ pub(crate) enum Waiter {
 pub(crate) enum GatewayOp {
     /// Read a plain key.
     Read(Key),
-    /// Like `Read`, with a read point: the place in the partition's log at which the key was read. It may wait for the decision
-    /// about a write intent.
+    /// Like `Read`, with a read point: the place in the partition's log at which the key was read. It may
+    /// wait for the decision about a write intent.
     TxRead {
         key: Key,
-        /// Whether to wait for the decision about a write intent, instead of returning the old value while it is pending.
+        /// Whether to wait for the decision about a write intent, instead of returning the old value while it
+        /// is pending.
         waits_for_locks: bool,
         /// The leader omits a larger value.
         value_bytes_max: usize,
@@ -84,7 +90,8 @@ pub(crate) enum GatewayOp {
     Find(Box<Scan>),
     /// Read the partition's history of changes, or discard its oldest events.
     History(Box<HistoryOp>),
-    /// Query a range. If the result is large, get its checksum from the leader, and take it from the local replica.
+    /// Query a range. If the result is large, get its checksum from the leader, and take it from the local
+    /// replica.
     FollowerRead(Key, Query),
     /// The same for a plain key with a large value.
     FollowerKeyRead(Key),
@@ -134,8 +141,9 @@ impl GatewayOp {
             || matches!(self, GatewayOp::Point(read) if read.reservation.is_some())
     }
 
-    /// Whether it decides a commit that only its id protects from being applied twice. The client may send it again to another
-    /// node, and partitions forget ids, so it must not arrive late. `ConcludeOnce` and `FenceOnce` are protected by their point.
+    /// Whether it decides a commit that only its id protects from being applied twice. The client may send it
+    /// again to another node, and partitions forget ids, so it must not arrive late. `ConcludeOnce` and
+    /// `FenceOnce` are protected by their point.
     pub(super) fn is_commit_with_id(&self) -> bool {
         self.action().is_some_and(|action| match action {
             Action::Conclude(conclusion) => conclusion.ticket.is_some(),

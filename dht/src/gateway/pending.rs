@@ -24,11 +24,11 @@ use store::SessionSeq;
 
 /// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
-/// The steps of a restore get this many times the timeout. A restore saturates the ring, and each retry would put its entries
-/// into the log again.
+/// The steps of a restore get this many times the timeout. A restore saturates the ring, and each retry would
+/// put its entries into the log again.
 const RESTORE_TIMEOUT_FACTOR: u32 = 4;
-/// Writes are probed from this fraction of the size that `Config::is_large` calls large: from a sixteenth, which is 16 KiB by
-/// default.
+/// Writes are probed from this fraction of the size that `Config::is_large` calls large: from a sixteenth,
+/// which is 16 KiB by default.
 const PROBE_SIZE_DIVISOR: usize = 16;
 
 #[derive(Debug)]
@@ -49,8 +49,9 @@ pub(super) struct PendingOperation {
     pub(super) attempt: u32,
     /// The attempts up to this number were early, or 0 if none was.
     pub(super) early_attempts: u32,
-    /// Whether the next attempt must not be early. That is so after an early one has arrived before its session was open, or if
-    /// a member is silent: the partition may then lack a quorum, and a write that was sent would have an unknown outcome.
+    /// Whether the next attempt must not be early. That is so after an early one has arrived before its
+    /// session was open, or if a member is silent: the partition may then lack a quorum, and a write that was
+    /// sent would have an unknown outcome.
     pub(super) awaits_opening: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
@@ -61,7 +62,8 @@ pub(super) struct PendingOperation {
     pub(super) backoffs: u32,
     /// Whether it last had to wait because its partition was overloaded.
     pub(super) is_overloaded: bool,
-    /// The last attempt that a leader has reported as queued behind other transactions that want the same keys, or 0.
+    /// The last attempt that a leader has reported as queued behind other transactions that want the same
+    /// keys, or 0.
     pub(super) queued_attempt: u32,
     /// How long the client lets such a read wait.
     pub(super) queue_wait_ms: u32,
@@ -93,16 +95,17 @@ impl PendingOperation {
         self.unanswered.contains(&self.attempt)
     }
 
-    /// Records that an attempt has had no effect. Returns false if that was known, so that the reply is a duplicate.
+    /// Records that an attempt has had no effect. Returns false if that was known, so that the reply is a
+    /// duplicate.
     pub(super) fn mark_rejected(&mut self, attempt: u32) -> bool {
         let Some(position) = self.unanswered.iter().position(|sent| *sent == attempt) else { return false };
         self.unanswered.swap_remove(position);
         true
     }
 
-    /// The result if the gateway stops waiting now. `Rejected` and `Unavailable` both promise that nothing was applied: the
-    /// first blames locks or load, and the second a missing leader or quorum. `Unknown` means that a write may have been
-    /// applied.
+    /// The result if the gateway stops waiting now. `Rejected` and `Unavailable` both promise that nothing
+    /// was applied: the first blames locks or load, and the second a missing leader or quorum. `Unknown`
+    /// means that a write may have been applied.
     pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
         if self.queued_attempt > 0 {
             return OperationResult::Rejected(Rejection::Locked);
@@ -121,12 +124,13 @@ impl PendingOperation {
                 | GatewayOp::FollowerKeyRead(_)
                 | GatewayOp::Backup(..)
         );
-        // A large reply is still arriving from one of the partition's nodes, and this operation's reply may be behind it.
+        // A large reply is still arriving from one of the partition's nodes, and this operation's reply may
+        // be behind it.
         let waits_behind_replies =
             || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
-        // Overload is the cause only if no attempt is unanswered, since such an attempt may yet be applied. The exception is a
-        // read-only transaction, which can compare a large range. While the leader works on the first attempt, it refuses the
-        // repetitions as overload.
+        // Overload is the cause only if no attempt is unanswered, since such an attempt may yet be applied.
+        // The exception is a read-only transaction, which can compare a large range. While the leader works
+        // on the first attempt, it refuses the repetitions as overload.
         let is_comparing = matches!(self.operation, GatewayOp::Query(_, Query::Txn(_)));
         let was_refused_as_overload = self.is_overloaded && (self.unanswered.is_empty() || is_comparing);
         // A ring that is only slow must not be reported as one without a quorum.
@@ -145,7 +149,8 @@ impl PendingOperation {
         ctx.config.is_large(self.size * PROBE_SIZE_DIVISOR)
     }
 
-    /// Replaces the repetition of a large write with a probe, unless the target has just asked for it. Returns whether it did.
+    /// Replaces the repetition of a large write with a probe, unless the target has just asked for it.
+    /// Returns whether it did.
     #[inline]
     pub(super) fn replace_with_probe(&mut self, ctx: &Context, target: NodeId, op: &mut PartitionOp) -> bool {
         // Only a write is probed, and never in place of its first attempt.
@@ -153,7 +158,8 @@ impl PendingOperation {
         if self.attempt == 0 {
             return false;
         }
-        // A leader's request for the write holds for one attempt. If that attempt is lost too, the next one is a probe again.
+        // A leader's request for the write holds for one attempt. If that attempt is lost too, the next one
+        // is a probe again.
         let wanted_by = self.wanted_by.take();
         let probes = wanted_by != Some(target) && target != ctx.me.id && self.is_worth_probing(ctx);
         if probes {
@@ -179,31 +185,32 @@ impl PendingOperation {
         timeout
     }
 
-    /// Called when an attempt's timer fires. Returns a later time until which to wait for the reply, if the link has a long round
-    /// trip or has not sent the attempt yet. `None` means that there is no reason to wait.
+    /// Called when an attempt's timer fires. Returns a later time until which to wait for the reply, if the
+    /// link has a long round trip or has not sent the attempt yet. `None` means that there is no reason to
+    /// wait.
     pub(super) fn extended_timeout(&mut self, ctx: &Context) -> Option<Time> {
         let target = self.target.filter(|target| ctx.member(target.id).is_live())?.id;
         let timeout = self.attempt_timeout(ctx);
         if ctx.now < self.sent_at + timeout {
-            // The attempt's timeout has not passed, so the operation was woken early because its target has lost the
-            // leadership. Waiting longer is of no use.
+            // The attempt's timeout has not passed, so the operation was woken early because its target has
+            // lost the leadership. Waiting longer is of no use.
             return None;
         }
         if self.may_be_in_send_queue(ctx, target) {
             // A repetition would only wait behind the attempt, so the timeout starts again.
             self.sent_at = ctx.now;
         }
-        // `Timing::Attempt` is three round trips to the target. `timeout` includes the time for a fast link, so only the rest
-        // is added.
+        // `Timing::Attempt` is three round trips to the target. `timeout` includes the time for a fast link,
+        // so only the rest is added.
         let extra = ctx.timeout(Timing::Attempt(target)).saturating_sub(ctx.config.attempt_timeout);
         let overdue_at = (self.sent_at + timeout + extra).min(self.deadline());
         (overdue_at > ctx.now).then_some(overdue_at)
     }
 
     fn may_be_in_send_queue(&self, ctx: &Context, target: NodeId) -> bool {
-        // There are three cases by size. From the size that is probed, the transport reports whether it is still sending an
-        // attempt for this partition. From `PAYLOAD_BYTES_MIN`, a full queue is taken as a sign. Anything smaller is cheap
-        // enough to repeat anyway.
+        // There are three cases by size. From the size that is probed, the transport reports whether it is
+        // still sending an attempt for this partition. From `PAYLOAD_BYTES_MIN`, a full queue is taken as a
+        // sign. Anything smaller is cheap enough to repeat anyway.
         if self.is_worth_probing(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition)) {
             return true;
         }

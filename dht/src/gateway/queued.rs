@@ -26,7 +26,8 @@ impl Gateway {
         let allowed = Duration::from_millis(pending.queue_wait_ms.into()).min(ctx.config.turn_max());
         let renews = allowed > deadline && ctx.peer_has(leader, Capability::RenewedReservations);
         if pending.queued_attempt == 0 {
-            // The end is random, so that the clients of reads that were queued together do not all return together.
+            // The end is random, so that the clients of reads that were queued together do not all return
+            // together.
             pending.timeout = if renews {
                 let left = allowed - deadline + pending.timeout;
                 left * 3 / 4 + ctx.random_wait(left / 5)

@@ -25,8 +25,8 @@ use ring::{NodeId, NodeRef, PartitionId, to_u64};
 use std::collections::{BTreeMap, VecDeque};
 use store::{SessionName, SessionSeq};
 
-/// Acknowledgements are cumulative, so one slow transaction *blocks* those of all later decisions in its session. At this many
-/// blocked decisions, the session is set aside and new transactions use another.
+/// Acknowledgements are cumulative, so one slow transaction *blocks* those of all later decisions in its
+/// session. At this many blocked decisions, the session is set aside and new transactions use another.
 const BLOCKED_DECISIONS_MAX: u64 = 256;
 
 /// Identifies a session of this gateway. Each partition has one for ordinary writes and one for transaction
@@ -99,11 +99,12 @@ pub(super) struct GatewaySession {
     generation: Option<u64>,
     /// Whether it has a name, and the partition has yet to confirm that it is open.
     is_unconfirmed: bool,
-    /// Whether the partition has refused a new name because its nonce was not above that of this gateway's last closed session.
-    /// A higher generation does not cure that, so the sessions are numbered from then on.
+    /// Whether the partition has refused a new name because its nonce was not above that of this gateway's
+    /// last closed session. A higher generation does not cure that, so the sessions are numbered from then
+    /// on.
     has_refused_nonce: bool,
-    /// Whether the partition may have closed the open session. It is then opened again before the next write, with the same
-    /// nonce, which finds it if it still exists.
+    /// Whether the partition may have closed the open session. It is then opened again before the next write,
+    /// with the same nonce, which finds it if it still exists.
     is_doubted: bool,
     /// The operation that carries the opening in flight.
     pub(super) opened_by: Option<Opener>,
@@ -112,8 +113,8 @@ pub(super) struct GatewaySession {
 }
 
 impl GatewaySession {
-    /// Assigns the next sequence number to the operation with this ID. `None` if there is no session or it is doubted, so that
-    /// the operation has to wait for an opening.
+    /// Assigns the next sequence number to the operation with this ID. `None` if there is no session or it is
+    /// doubted, so that the operation has to wait for an opening.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
         let session_id = self.session_id?;
         if self.is_doubted {
@@ -144,7 +145,8 @@ impl GatewaySession {
         self.is_unconfirmed = true;
     }
 
-    /// Whether the session with this ID is the current one, and is a named one whose opening has not been answered.
+    /// Whether the session with this ID is the current one, and is a named one whose opening has not been
+    /// answered.
     #[inline]
     pub(super) fn is_unconfirmed(&self, session_id: Index) -> bool {
         self.is_unconfirmed && self.session_id == Some(session_id)
@@ -155,13 +157,14 @@ impl GatewaySession {
         self.is_doubted = self.session_id.is_some();
     }
 
-    /// Whether the session with this ID is the current one. Unlike `is_usable`, this holds for an unconfirmed or doubted one too.
+    /// Whether the session with this ID is the current one. Unlike `is_usable`, this holds for an unconfirmed
+    /// or doubted one too.
     pub(super) fn is_open_as(&self, session_id: Index) -> bool {
         self.session_id == Some(session_id)
     }
 
-    /// The sequence number up to which all operations of the session with this ID have ended. For any session but the current
-    /// one it is 0, which acknowledges nothing.
+    /// The sequence number up to which all operations of the session with this ID have ended. For any session
+    /// but the current one it is 0, which acknowledges nothing.
     pub(super) fn acked_up_to(&self, session_id: Index) -> u64 {
         if self.session_id != Some(session_id) {
             return 0;
@@ -169,8 +172,8 @@ impl GatewaySession {
         self.in_flight.front().map_or(self.last_seq, |oldest| oldest.seq - 1)
     }
 
-    /// The number of operations that have ended, but cannot be acknowledged before an earlier one. For example, if 3 and 6 are in
-    /// flight and 7 is the last number, then 4, 5 and 7 are blocked.
+    /// The number of operations that have ended, but cannot be acknowledged before an earlier one. For
+    /// example, if 3 and 6 are in flight and 7 is the last number, then 4, 5 and 7 are blocked.
     fn blocked_count(&self) -> u64 {
         let Some(oldest) = self.in_flight.front() else { return 0 };
         let unacknowledged = self.last_seq + 1 - oldest.seq;
@@ -193,8 +196,8 @@ impl GatewaySession {
         }
     }
 
-    /// Records the operation that uses a sequence number. A transaction reserves the number of its decision before that
-    /// operation exists.
+    /// Records the operation that uses a sequence number. A transaction reserves the number of its decision
+    /// before that operation exists.
     pub(super) fn assign(&mut self, seq: SessionSeq, op_id: u64) {
         if let Some(position) = self.position(seq.session, seq.seq) {
             self.in_flight[position].op_id = op_id;
@@ -247,10 +250,12 @@ impl GatewaySession {
         Some(Opening::Numbered(self.nonce))
     }
 
-    /// Handles the refusal of a name, and ends its session. The partition refuses all generations up to `generation_floor`.
+    /// Handles the refusal of a name, and ends its session. The partition refuses all generations up to
+    /// `generation_floor`.
     pub(super) fn on_name_spent(&mut self, name: SessionName, generation_floor: u64) {
-        // If the generation was high enough, the nonce was refused. That is normal for a confirmed session which has been closed
-        // since. For an unconfirmed one, it means that the partition may refuse this gateway's next nonces too.
+        // If the generation was high enough, the nonce was refused. That is normal for a confirmed session
+        // which has been closed since. For an unconfirmed one, it means that the partition may refuse this
+        // gateway's next nonces too.
         let was_generation_valid = name.generation > generation_floor;
         self.has_refused_nonce |= self.is_unconfirmed(name.session) && was_generation_valid;
         self.on_closed(name.session);
@@ -264,10 +269,12 @@ impl GatewaySession {
             self.is_doubted = false;
             self.is_unconfirmed = false;
         }
-        // A named session has its ID already. The ID that a numbered opening returns is compared with the current one:
+        // A named session has its ID already. The ID that a numbered opening returns is compared with the
+        // current one:
         // - higher, or the first: a new session, whose sequence numbers start again;
         // - equal: the doubted session still exists;
-        // - lower: a lagging replica on this node has found an earlier session with this nonce, which has been closed since;
+        // - lower: a lagging replica on this node has found an earlier session with this nonce, which has
+        //   been closed since;
         // - `None`, which compares below every ID: the opening has failed.
         let is_new_session = matches!(opening, Opening::Numbered(_)) && session_id > self.session_id;
         if is_new_session {
@@ -284,8 +291,8 @@ impl GatewaySession {
 pub(super) struct GatewaySessions {
     /// Two for each partition: the one for ordinary writes, and then the one for decisions.
     sessions: Vec<Option<Box<GatewaySession>>>,
-    /// Sessions for decisions that were replaced because they were blocked. Their transactions go on, and an idle one is used
-    /// again. There is at most one for each concurrent transaction.
+    /// Sessions for decisions that were replaced because they were blocked. Their transactions go on, and an
+    /// idle one is used again. There is at most one for each concurrent transaction.
     set_aside: BTreeMap<(PartitionId, Index), GatewaySession>,
     /// The last known leader of each partition, by the partition's index.
     leaders: Vec<Option<NodeRef>>,
@@ -315,7 +322,8 @@ impl GatewaySessions {
         self.get(key).on_closed(session_id);
     }
 
-    /// Sets the current session aside if it has too many blocked decisions. An idle or a new one takes its place.
+    /// Sets the current session aside if it has too many blocked decisions. An idle or a new one takes its
+    /// place.
     pub(super) fn replace_if_blocked(&mut self, key: SessionKey) {
         let current = self.get(key);
         let Some(session_id) = current.session_id else { return };
@@ -332,7 +340,8 @@ impl GatewaySessions {
         self.set_aside.insert((key.partition, session_id), blocked);
     }
 
-    /// Marks all current sessions as possibly closed. Leaders close the sessions of a gateway that seems to be gone.
+    /// Marks all current sessions as possibly closed. Leaders close the sessions of a gateway that seems to
+    /// be gone.
     pub(super) fn doubt_all(&mut self) {
         self.sessions.iter_mut().flatten().for_each(|session| session.doubt());
     }

@@ -22,7 +22,8 @@ impl Gateway {
         let Some(action) = pending.operation.action().filter(|action| answer.is_truncated(action)) else {
             return self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
         };
-        // Three kinds of writes have changed nothing: a transaction on a collection that only reads, a refusal, and a conflict.
+        // Three kinds of writes have changed nothing: a transaction on a collection that only reads, a
+        // refusal, and a conflict.
         let is_read_only = action.edit().and_then(|(_, edit)| edit.txn()).is_some_and(Txn::is_read_only);
         if is_read_only || matches!(answer, CommandResult::Refused { .. } | CommandResult::Conflict(_)) {
             self.run_again(ctx, op_id);
@@ -34,8 +35,8 @@ impl Gateway {
 
     /// Gives an operation a new sequence number, and a new id so that replies for the old number are ignored.
     fn run_again(&mut self, ctx: &mut Context, op_id: u64) {
-        // An operation id consists of, from the lowest bits: its slot in the table of pending operations, a generation counter,
-        // and the number of times that this node has started.
+        // An operation id consists of, from the lowest bits: its slot in the table of pending operations, a
+        // generation counter, and the number of times that this node has started.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         // Only the 32 bits of the generation change.
         let generation_mask = u64::from(u32::MAX) << SLOT_BITS;

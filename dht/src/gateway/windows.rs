@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug)]
 struct LargeWrite {
-    /// The write's place in the gateway's table of pending operations. Unlike the operation's id, it never changes.
+    /// The write's place in the gateway's table of pending operations. Unlike the operation's id, it never
+    /// changes.
     slot: usize,
     size_bytes: usize,
 }

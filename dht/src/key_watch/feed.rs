@@ -59,10 +59,11 @@ use store::history::Scope;
 
 /// The longest pause between two shared polls of a node, in which its changes add up.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(5);
-/// After a reply from a history, the next shared poll waits this long for each event but the first. Frequent changes are thus
-/// batched, and a single one causes no pause.
+/// After a reply from a history, the next shared poll waits this long for each event but the first. Frequent
+/// changes are thus batched, and a single one causes no pause.
 const EVENT_PAUSE: Duration = Duration::from_micros(500);
-/// What a request awaits usually comes with an event within this time. Only then is a long poll replaced in order to name it.
+/// What a request awaits usually comes with an event within this time. Only then is a long poll replaced in
+/// order to name it.
 const AWAIT_DELAY: Duration = Duration::from_millis(2);
 /// The pause after a read that has not moved its request's position.
 const READ_PAUSE: Duration = Duration::from_millis(50);
@@ -76,10 +77,12 @@ const READS_MAX: usize = 4;
 enum Purpose {
     /// For the changes after the shared position.
     Shared {
-        /// Whether a request has added a prefix since the poll was sent, so that the reply may lack its events.
+        /// Whether a request has added a prefix since the poll was sent, so that the reply may lack its
+        /// events.
         lacks_prefixes: bool,
     },
-    /// For the ends of the logs, on behalf of all requests without a position that have arrived before the poll was sent.
+    /// For the ends of the logs, on behalf of all requests without a position that have arrived before the
+    /// poll was sent.
     Start,
     /// For the changes after the position of one request that is behind.
     Read(Read),
@@ -94,7 +97,8 @@ struct SentPoll {
     led: Vec<PartitionId>,
     /// Whether it is a long poll, which the node keeps until it has something to report.
     waits: bool,
-    /// Whether the leaders, the prefixes or a shared position have changed since, so that a long poll has to be replaced.
+    /// Whether the leaders, the prefixes or a shared position have changed since, so that a long poll has to
+    /// be replaced.
     is_outdated: bool,
     /// What it has named as awaited.
     awaited: BTreeMap<PartitionId, Awaited>,
@@ -104,8 +108,9 @@ struct SentPoll {
 
 /// The feed's polls to one node.
 ///
-/// The first is a shared poll that the node answers at once. Long shared polls follow, each of which the node keeps until it has
-/// something to report. If a request falls behind, its read replaces the long poll, and the sequence then starts again:
+/// The first is a shared poll that the node answers at once. Long shared polls follow, each of which the node
+/// keeps until it has something to report. If a request falls behind, its read replaces the long poll, and
+/// the sequence then starts again:
 ///
 /// ```text
 /// poll in flight       shared, at once   shared, long   read    shared, at once   shared, long
@@ -114,8 +119,9 @@ struct SentPoll {
 #[derive(Debug, Default)]
 struct Link {
     sent: Option<SentPoll>,
-    /// Whether the node's last poll was a shared one, and was answered. It stays true while a further shared poll is in flight.
-    /// If it is false, the next poll must be a shared one (invariant 3) that the node answers at once.
+    /// Whether the node's last poll was a shared one, and was answered. It stays true while a further shared
+    /// poll is in flight. If it is false, the next poll must be a shared one (invariant 3) that the node
+    /// answers at once.
     is_shared_answered: bool,
     /// The earliest time for the next shared poll.
     next_shared: Time,
@@ -137,7 +143,8 @@ pub(super) struct Feed {
     /// The unanswered requests, by a number that rises with their arrival. Each has one of three goals:
     ///
     /// - `Changes`: it has a position, and wants the events after it.
-    /// - `Start`: it wants its first position, and is behind in each partition until the leader has supplied that.
+    /// - `Start`: it wants its first position, and is behind in each partition until the leader has supplied
+    ///   that.
     /// - `Probe`: it runs like a `Start`, but only to find the partitions whose leaders are silent.
     requests: BTreeMap<u64, Waiting>,
     /// The numbers of the requests that are behind in some partition, and so send polls of their own.
@@ -155,7 +162,8 @@ pub(super) struct Feed {
     // Timers and scheduling.
     /// When the next *round* runs, which sends each node the poll that is due.
     next_round: Option<Time>,
-    /// When `check` runs next. It is `None` while the feed *rests*: it has had no request for a while, and polls no node.
+    /// When `check` runs next. It is `None` while the feed *rests*: it has had no request for a while, and
+    /// polls no node.
     next_check: Option<Time>,
     /// When `name_awaited` runs next.
     next_naming: Option<Time>,
@@ -165,8 +173,9 @@ pub(super) struct Feed {
     interests_checked: Time,
     /// Counts the rounds, so that each starts with another node.
     rounds: usize,
-    /// Whether a request has arrived since the last round. The round then polls even if that request is answered already, so
-    /// that the watcher's next request finds the shared position and the leaders up to date.
+    /// Whether a request has arrived since the last round. The round then polls even if that request is
+    /// answered already, so that the watcher's next request finds the shared position and the leaders up to
+    /// date.
     has_new_request: bool,
     /// Whether its last request has failed because the source's rule does not exist.
     lacks_rule: bool,
@@ -201,8 +210,8 @@ impl Feed {
         self.requests.into_values().map(|request| request.id)
     }
 
-    /// Whether the feed can be dropped: its rule does not exist, or it rests. A resting feed stays while a partition is
-    /// unreachable, so that the next reply can report that.
+    /// Whether the feed can be dropped: its rule does not exist, or it rests. A resting feed stays while a
+    /// partition is unreachable, so that the next reply can report that.
     pub(super) fn is_disposable(&self) -> bool {
         let are_all_reachable = || self.lanes.iter().all(|(_, lane)| !lane.is_unreachable);
         (self.lacks_rule && self.requests.is_empty()) || (self.is_resting() && are_all_reachable())
@@ -244,7 +253,8 @@ impl Feed {
         self.catch_up_or_reply(ctx, number);
     }
 
-    /// Gives up the kept events and the polls in flight, because they lack the keys of a new prefix (invariant 1).
+    /// Gives up the kept events and the polls in flight, because they lack the keys of a new prefix
+    /// (invariant 1).
     fn on_prefixes_widened(&mut self) {
         self.lanes.forget_events();
         for sent in self.links.values_mut().filter_map(|link| link.sent.as_mut()) {
@@ -255,9 +265,9 @@ impl Feed {
         }
     }
 
-    /// Lets a request catch up from the kept events. Then answers it if it is *ready*, or else records whether it needs reads.
-    /// A request for changes is ready when it has something to deliver, and neither a read in flight nor a doubt. A `Start` or a
-    /// `Probe` is ready when all its leaders have answered.
+    /// Lets a request catch up from the kept events. Then answers it if it is *ready*, or else records
+    /// whether it needs reads. A request for changes is ready when it has something to deliver, and neither a
+    /// read in flight nor a doubt. A `Start` or a `Probe` is ready when all its leaders have answered.
     fn catch_up_or_reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if request.goal == Goal::Changes {
@@ -293,8 +303,8 @@ impl Feed {
     /// Answers a request with the events that it has collected, and its new position.
     fn reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(mut request) = self.remove(ctx.now, number) else { return };
-        // A healthy leader may keep a long poll for its whole timeout, so only a longer silence makes it unreachable. The
-        // request's `share` is the range of partitions that its watcher follows.
+        // A healthy leader may keep a long poll for its whole timeout, so only a longer silence makes it
+        // unreachable. The request's `share` is the range of partitions that its watcher follows.
         let silence_max = ctx.config.watch_poll_timeout + ctx.timeout(Timing::Reply) * 3;
         self.lanes.mark_silent(&request.share, ctx.now, silence_max);
         if request.goal == Goal::Probe {
@@ -304,7 +314,8 @@ impl Feed {
             }
         }
         let overview = self.lanes.overview();
-        // Where a request is current, its own position is not kept up to date, so the shared position is copied into it now.
+        // Where a request is current, its own position is not kept up to date, so the shared position is
+        // copied into it now.
         request.complete_position(&overview.position);
         let unreachable = overview.unreachable_in(&request.share);
         // The lag is a lower bound of the age of the oldest change that the watcher has yet to get.
@@ -338,7 +349,8 @@ impl Feed {
         }
     }
 
-    /// Periodic work: lets an unused feed rest, gives up overdue polls and lost leaders, and answers overdue requests.
+    /// Periodic work: lets an unused feed rest, gives up overdue polls and lost leaders, and answers overdue
+    /// requests.
     fn check(&mut self, ctx: &mut Context) {
         let (now, poll_timeout) = (ctx.now, ctx.config.watch_poll_timeout);
         if self.requests.is_empty() && now.since(self.last_request) > poll_timeout {
@@ -394,16 +406,16 @@ impl Feed {
         }
     }
 
-    /// Answers the requests that have waited long enough. A `Start` then fails, because its position is incomplete. The
-    /// others get what they have collected, which may be nothing.
+    /// Answers the requests that have waited long enough. A `Start` then fails, because its position is
+    /// incomplete. The others get what they have collected, which may be nothing.
     fn end_overdue(&mut self, ctx: &mut Context) {
         let (poll_timeout, probe_timeout) = (ctx.config.watch_poll_timeout, ctx.timeout(Timing::Reply) * 2);
         let timeout = |request: &Waiting| match request.goal {
             Goal::Start => ctx.config.operation_deadline,
             Goal::Probe => probe_timeout,
             Goal::Changes if request.doubts.is_empty() => poll_timeout,
-            // The request has to outlast its doubts, of which `Ahead` takes longest. The watcher's next request would start
-            // their timers again, so a loss might never be reported.
+            // The request has to outlast its doubts, of which `Ahead` takes longest. The watcher's next
+            // request would start their timers again, so a loss might never be reported.
             Goal::Changes => poll_timeout + doubt_timeout(ctx, PositionLoss::Ahead) * 2,
         };
         let mut overdue = Vec::new();
@@ -445,8 +457,8 @@ impl Feed {
         all
     }
 
-    /// Has the long polls replaced that would miss what a request awaits. A recent one is left for the next time, because a
-    /// busy node answers it soon, and every new poll names what is awaited.
+    /// Has the long polls replaced that would miss what a request awaits. A recent one is left for the next
+    /// time, because a busy node answers it soon, and every new poll names what is awaited.
     fn name_awaited(&mut self, now: Time) {
         if self.awaiting.is_empty() {
             return;
@@ -472,7 +484,8 @@ impl Feed {
     fn send_polls(&mut self, ctx: &mut Context) {
         let mut nodes: Vec<NodeRef> =
             ctx.members.in_ring().map(|m| m.node).filter(|node| ctx.member(node.id).has_joined()).collect();
-        // Each round starts with another node. Otherwise a request would always read from the same few nodes first.
+        // Each round starts with another node. Otherwise a request would always read from the same few nodes
+        // first.
         self.rounds = self.rounds.wrapping_add(1);
         let first = self.rounds.checked_rem(nodes.len()).unwrap_or(0);
         nodes.rotate_left(first);
@@ -517,27 +530,31 @@ impl Feed {
         self.next_round = Some(self.next_round.map_or(at, |next| next.min(at)));
     }
 
-    /// The partitions that `leader` leads, each with its shared position. `None` selects those whose leader is unknown.
+    /// The partitions that `leader` leads, each with its shared position. `None` selects those whose leader
+    /// is unknown.
     fn cursors_of(&self, leader: Option<NodeId>) -> Vec<(PartitionId, Index)> {
         let lanes = self.lanes.iter().filter(|(_, lane)| lane.leader == leader);
         lanes.map(|(partition, lane)| (partition, lane.reached)).collect()
     }
 
-    /// Asks a node about the partitions that it leads (`led`), and about those without a known leader (`sought`), which any
-    /// replica may report. `waits` makes it a long poll.
+    /// Asks a node about the partitions that it leads (`led`), and about those without a known leader
+    /// (`sought`), which any replica may report. `waits` makes it a long poll.
     fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, parallel_reads: usize) {
         let (led, sought) = (self.cursors_of(Some(node.id)), self.cursors_of(None));
         if led.is_empty() && sought.is_empty() {
-            // There is nothing to ask of this node. That counts as an answered shared poll, so that requests may read from it.
+            // There is nothing to ask of this node. That counts as an answered shared poll, so that requests
+            // may read from it.
             let former = self.links.insert(node.id, Link { is_shared_answered: true, ..Link::default() });
-            // Reads were not allowed until now, so `send_next_poll` has not looked for one. If they were, it has found none.
+            // Reads were not allowed until now, so `send_next_poll` has not looked for one. If they were, it
+            // has found none.
             if former.is_some_and(|former| !former.is_shared_answered) {
                 self.send_own_poll(ctx, node, parallel_reads);
             }
             return;
         }
         if waits {
-            // The node has answered its last poll, and was asked nothing since. So its silence is measured from now.
+            // The node has answered its last poll, and was asked nothing since. So its silence is measured
+            // from now.
             led.iter().for_each(|(partition, _)| self.lanes[*partition].heard_at = ctx.now);
         }
         let poll = ChangePoll { id: 0, prefixes: self.interests.polled().to_vec(), led, sought, waits };
@@ -545,14 +562,15 @@ impl Feed {
         self.send(ctx, node, poll, Purpose::Shared { lacks_prefixes: false }, events_max);
     }
 
-    /// Sends the *own poll* of the first request that is behind and needs one from this node. That is a read if the request wants
-    /// changes, and otherwise a poll for the ends of the logs. Returns whether there was one. A request's limit on events is
-    /// divided among its `parallel_reads`.
+    /// Sends the *own poll* of the first request that is behind and needs one from this node. That is a read
+    /// if the request wants changes, and otherwise a poll for the ends of the logs. Returns whether there was
+    /// one. A request's limit on events is divided among its `parallel_reads`.
     fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, parallel_reads: usize) -> bool {
         let Some((number, mut poll)) = self.next_reader(ctx.now, node.id) else { return false };
         let Some(request) = self.requests.get_mut(&number) else { return false };
         if request.goal != Goal::Changes {
-            // One poll for all of the node's partitions serves every request that waits for the current position.
+            // One poll for all of the node's partitions serves every request that waits for the current
+            // position.
             poll.led = self
                 .cursors_of(Some(node.id))
                 .into_iter()
@@ -563,7 +581,8 @@ impl Feed {
             return true;
         }
         request.reading.insert(node.id);
-        // The read records the position that it asks from. A report is ignored if another reply has moved that position since.
+        // The read records the position that it asks from. A report is ignored if another reply has moved
+        // that position since.
         let cursors: BTreeMap<PartitionId, Index> = poll.led.iter().chain(&poll.sought).copied().collect();
         let mut progress = request.position.progress.clone();
         progress.retain(|partition, _| cursors.contains_key(partition));
@@ -572,8 +591,8 @@ impl Feed {
         true
     }
 
-    /// The first request that has something to ask of a node now, with its poll. If a request before it is pausing, a round is
-    /// scheduled for the end of that pause.
+    /// The first request that has something to ask of a node now, with its poll. If a request before it is
+    /// pausing, a round is scheduled for the end of that pause.
     fn next_reader(&mut self, now: Time, node: NodeId) -> Option<(u64, ChangePoll)> {
         let mut found = None;
         let mut wake_at: Option<Time> = None;
@@ -599,7 +618,8 @@ impl Feed {
         let is_led = |partition: &&PartitionId| self.lanes[**partition].leader == Some(node);
         let cursor = |partition: &PartitionId| (*partition, request.position.indexes[partition.index()]);
         let (led, sought): (Vec<_>, Vec<_>) = if !request.doubts.is_empty() {
-            // It asks only about the doubted partitions, and asks every node, because any replica may have the changes.
+            // It asks only about the doubted partitions, and asks every node, because any replica may have
+            // the changes.
             let doubted = || request.doubts.keys();
             (
                 doubted().filter(is_led).map(cursor).collect(),
@@ -616,7 +636,8 @@ impl Feed {
         is_needed.then(|| ChangePoll { id: 0, prefixes: request.prefixes.clone(), led, sought, waits: false })
     }
 
-    /// Gives a poll its id, and sends it in place of any that the node has. Only a history takes `events_max` into account.
+    /// Gives a poll its id, and sends it in place of any that the node has. Only a history takes `events_max`
+    /// into account.
     fn send(
         &mut self,
         ctx: &mut Context,
@@ -678,8 +699,8 @@ impl Feed {
             Purpose::Start => {
                 self.update_leaders(ctx, from, &sent.led, &reply.reports);
                 self.on_start_reply(ctx, sent.id, &reply.reports);
-                // These watchers will ask for changes at once. The shared position may be old after an idle time, so it is
-                // brought up to date now.
+                // These watchers will ask for changes at once. The shared position may be old after an idle
+                // time, so it is brought up to date now.
                 self.send_polls(ctx);
             }
             Purpose::Shared { lacks_prefixes } => {
@@ -727,13 +748,15 @@ impl Feed {
             // The time for which the node has kept the long poll counts towards the pause.
             sent.sent_at + POLL_PAUSE_MAX
         } else {
-            // The poll was answered at once, and a long one follows without a pause: this time has passed already.
+            // The poll was answered at once, and a long one follows without a pause: this time has passed
+            // already.
             sent.sent_at
         }
     }
 
-    /// Records which partitions a node leads. `led` are those for which the poll has addressed it as the leader. A node sends no
-    /// report on a partition without news, so each of `led` counts as confirmed unless a report says otherwise.
+    /// Records which partitions a node leads. `led` are those for which the poll has addressed it as the
+    /// leader. A node sends no report on a partition without news, so each of `led` counts as confirmed
+    /// unless a report says otherwise.
     fn update_leaders(&mut self, ctx: &Context, from: NodeId, led: &[PartitionId], reports: &[WatchReport]) {
         let denied: BTreeSet<PartitionId> =
             reports.iter().filter(|r| !r.is_leader).map(|r| r.partition).collect();
@@ -755,8 +778,8 @@ impl Feed {
         }
     }
 
-    /// Gives the ends of the logs to the `Start` and `Probe` requests that arrived before the poll with this id was sent. For a
-    /// later request, those ends may be too old.
+    /// Gives the ends of the logs to the `Start` and `Probe` requests that arrived before the poll with this
+    /// id was sent. For a later request, those ends may be too old.
     fn on_start_reply(&mut self, ctx: &mut Context, poll_id: u64, reports: &[WatchReport]) {
         // The numbers of requests and the ids of polls come from the same rising sequence.
         for number in Vec::from_iter(self.readers.range(..poll_id).copied()) {
@@ -777,7 +800,8 @@ impl Feed {
         }
     }
 
-    /// Applies the reply to a read. A loss becomes a doubt, and ends the request only once that doubt has lasted.
+    /// Applies the reply to a read. A loss becomes a doubt, and ends the request only once that doubt has
+    /// lasted.
     fn on_read_reply(
         &mut self,
         ctx: &mut Context,
@@ -829,8 +853,8 @@ impl Feed {
             return;
         }
         if !is_plain_continuation(&report, reached) {
-            // A report that still starts at `CURSOR_NOW` is from a node that was asked for the end of the log and could not
-            // give it, such as a follower. It says nothing about the shared position.
+            // A report that still starts at `CURSOR_NOW` is from a node that was asked for the end of the log
+            // and could not give it, such as a follower. It says nothing about the shared position.
             if report.after != CURSOR_NOW {
                 self.jump(partition, touched);
             }
@@ -848,7 +872,8 @@ impl Feed {
         self.lanes.advance(ctx, partition, report.up_to, report.events);
     }
 
-    /// Gives the events right after the shared position to the current requests that want them, and adds those to `touched`.
+    /// Gives the events right after the shared position to the current requests that want them, and adds
+    /// those to `touched`.
     fn deliver(&mut self, partition: PartitionId, new_events: &[WatchEvent], touched: &mut BTreeSet<u64>) {
         let reached = self.lanes[partition].reached;
         let mut wanted = BTreeMap::<u64, Vec<&WatchEvent>>::new();
@@ -871,8 +896,8 @@ impl Feed {
         }
     }
 
-    /// Gives up the shared position of a partition, which restarts at the end of the leader's log. The current requests fall
-    /// behind, and read the skipped part themselves.
+    /// Gives up the shared position of a partition, which restarts at the end of the leader's log. The
+    /// current requests fall behind, and read the skipped part themselves.
     fn jump(&mut self, partition: PartitionId, touched: &mut BTreeSet<u64>) {
         let reached = self.lanes[partition].reached;
         for (number, request) in
@@ -890,16 +915,16 @@ impl Feed {
 fn catch_up(request: &mut Waiting, lanes: &Lanes) {
     let mut behind = core::mem::take(&mut request.behind);
     behind.retain(|partition| !take_kept_events(request, lanes, *partition));
-    // A doubt is one leader's statement that it cannot continue the position. It ends when the request has caught up, or the
-    // leader has changed.
+    // A doubt is one leader's statement that it cannot continue the position. It ends when the request has
+    // caught up, or the leader has changed.
     request.doubts.retain(|partition, doubt| {
         behind.contains(partition) && lanes[*partition].leader == Some(doubt.leader)
     });
     request.behind = behind;
 }
 
-/// Gives a request all its events up to a partition's shared position, if they are kept and fit into its reply. Returns whether
-/// it has done so.
+/// Gives a request all its events up to a partition's shared position, if they are kept and fit into its
+/// reply. Returns whether it has done so.
 fn take_kept_events(request: &mut Waiting, lanes: &Lanes, partition: PartitionId) -> bool {
     // The kept events cannot finish a listing.
     if request.position.progress.contains_key(&partition) || request.is_held_in(partition) {
@@ -916,8 +941,8 @@ fn take_kept_events(request: &mut Waiting, lanes: &Lanes, partition: PartitionId
     has_room
 }
 
-/// Applies one report of a read to its request. `denies_leading` is set if the report is on a change log, and its sender was
-/// asked as the leader but says that it is not.
+/// Applies one report of a read to its request. `denies_leading` is set if the report is on a change log, and
+/// its sender was asked as the leader but says that it is not.
 fn apply_report(
     request: &mut Waiting,
     read: &Read,
@@ -931,13 +956,15 @@ fn apply_report(
     if has_moved {
         return ReportEffect::Moved;
     }
-    // A node whose change log ends before the position reports no loss, but denies that it leads. So that denial counts as
-    // `Ahead`: the position is beyond the end of the log. If the leader has merely changed, `catch_up` drops the doubt.
+    // A node whose change log ends before the position reports no loss, but denies that it leads. So that
+    // denial counts as `Ahead`: the position is beyond the end of the log. If the leader has merely changed,
+    // `catch_up` drops the doubt.
     if denies_leading {
         return ReportEffect::Lost(PositionLoss::Ahead);
     }
     if !report.events.is_empty() {
-        // The node can continue from the position, but the reply has no room for these events. The next request will get them.
+        // The node can continue from the position, but the reply has no room for these events. The next
+        // request will get them.
         request.doubts.remove(&report.partition);
     }
     ReportEffect::Unmoved
@@ -958,8 +985,9 @@ fn doubt_timeout(ctx: &Context, loss: PositionLoss) -> Duration {
     match loss {
         // Meanwhile the other replicas are asked.
         PositionLoss::Forgotten => ctx.timeout(Timing::Reply) * 2,
-        // The position may be valid, and the node a deposed leader whose log is outdated. A node answers as the leader for at
-        // most `CONFIRMED_CHECKS` intervals after a quorum has last confirmed it, so the doubt has to last longer than that.
+        // The position may be valid, and the node a deposed leader whose log is outdated. A node answers as
+        // the leader for at most `CONFIRMED_CHECKS` intervals after a quorum has last confirmed it, so the
+        // doubt has to last longer than that.
         PositionLoss::Ahead => ctx.timeout(Timing::Freshness) * CONFIRMED_CHECKS + ctx.timeout(Timing::Reply),
         // Neither time nor another replica can help with these.
         PositionLoss::OtherRing

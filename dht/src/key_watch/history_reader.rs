@@ -38,12 +38,14 @@ use store::collection::{CollectionItem, KeyRange, PageBudget, RangeQuery};
 use store::history::{Cause, Event, Floor, Queue, Scope};
 use store::{Key, Records};
 
-/// What a skipped change or a visited collection takes from the budget, so that a read which finds nothing to report still
-/// ends.
+/// What a skipped change or a visited collection takes from the budget, so that a read which finds nothing to
+/// report still ends.
 pub(super) const SKIPPED_BYTES: usize = 4;
-/// The most entries of `Progress::relisted`. The client stores them with its position, so a watch with more fails.
+/// The most entries of `Progress::relisted`. The client stores them with its position, so a watch with more
+/// fails.
 const RELISTED_MAX: usize = 4096;
-/// The fixed part of `WatchEvent::size_bytes`. The event of a collection's key also counts the collection's name.
+/// The fixed part of `WatchEvent::size_bytes`. The event of a collection's key also counts the collection's
+/// name.
 const EVENT_BYTES_MIN: usize = 48;
 /// The fixed part of `CollectionItem::size_bytes`. An *item* is a key of a collection with its value.
 const ITEM_BYTES_MIN: usize = 40;
@@ -53,8 +55,8 @@ const ITEM_BYTES_MIN: usize = 40;
 pub(super) struct Budget {
     pub(super) bytes: usize,
     pub(super) events: usize,
-    /// The most bytes of one log entry's events in a reply. Up to this size, an entry is read whole even if that overdraws
-    /// `bytes`.
+    /// The most bytes of one log entry's events in a reply. Up to this size, an entry is read whole even if
+    /// that overdraws `bytes`.
     pub(super) entry_bytes: usize,
 }
 
@@ -92,8 +94,8 @@ impl HistoryReader<'_> {
             return Ok(());
         }
         if *self.index == CURSOR_UNLISTED {
-            // This special index marks a watch that has yet to begin its listing. It needs no earlier changes, so it starts at the
-            // end of the log, with all names unlisted.
+            // This special index marks a watch that has yet to begin its listing. It needs no earlier
+            // changes, so it starts at the end of the log, with all names unlisted.
             (*self.index, self.progress.unlisted_from) = (self.head, Some(Key::new(b"")));
         }
         self.drop_unfinished_if_unwatched();
@@ -109,7 +111,8 @@ impl HistoryReader<'_> {
         Ok(())
     }
 
-    /// A client supplies the position, so `unfinished` could name any collection. Only one that the watch covers may be read.
+    /// A client supplies the position, so `unfinished` could name any collection. Only one that the watch
+    /// covers may be read.
     fn drop_unfinished_if_unwatched(&mut self) {
         let (scope, prefixes) = (self.queue.rule().scope, self.prefixes);
         self.progress.unfinished.take_if(|Unfinished { collection, .. }| {
@@ -119,8 +122,8 @@ impl HistoryReader<'_> {
         });
     }
 
-    /// Forgets the repeated listings that the position has passed, and fails if too many remain. Each one serves only to hide
-    /// its collection's changes up to the index `up_to`, which the listing has included.
+    /// Forgets the repeated listings that the position has passed, and fails if too many remain. Each one
+    /// serves only to hide its collection's changes up to the index `up_to`, which the listing has included.
     fn prune_relisted(&mut self) -> Result<(), PositionLoss> {
         let index = *self.index;
         self.progress.relisted.retain(|_, up_to| *up_to > index);
@@ -130,12 +133,14 @@ impl HistoryReader<'_> {
         Ok(())
     }
 
-    /// Turns the queue's changes after the position into events. Returns whether it has reached the end of the log.
+    /// Turns the queue's changes after the position into events. Returns whether it has reached the end of
+    /// the log.
     fn read_changes(&mut self) -> Result<bool, PositionLoss> {
         let queue = self.queue;
         let lost = |floor: Floor| PositionLoss::History(floor.loss);
-        // `after_for` fails only if changes under the watched prefixes were trimmed. Within an entry, that is not enough: `passed`
-        // also counts unwatched changes, and if some of those are gone, skipping that many would pass over unread ones.
+        // `after_for` fails only if changes under the watched prefixes were trimmed. Within an entry, that is
+        // not enough: `passed` also counts unwatched changes, and if some of those are gone, skipping that
+        // many would pass over unread ones.
         if self.is_within_entry() && *self.index < queue.floor().index {
             return Err(lost(queue.floor()));
         }
@@ -150,14 +155,16 @@ impl HistoryReader<'_> {
                 (*self.index, self.progress.passed) = (self.head, 0);
                 return Ok(true);
             };
-            // Invariant 4: a spent budget ends the read only between entries. Within one, only the size of a message does.
+            // Invariant 4: a spent budget ends the read only between entries. Within one, only the size of a
+            // message does.
             if !self.is_within_entry() {
                 reported_bytes = 0;
                 if self.budget.is_spent() {
                     break;
                 }
             } else if reported_bytes > 0 && reported_bytes + change.size_bytes() > self.budget.entry_bytes {
-                // The rest of the entry needs another message. Its first event always passes, so that the watch advances.
+                // The rest of the entry needs another message. Its first event always passes, so that the
+                // watch advances.
                 self.budget.bytes = 0;
                 break;
             }
@@ -178,7 +185,8 @@ impl HistoryReader<'_> {
         self.progress.passed > 0
     }
 
-    /// Moves the position past one change. If entry 8 has three, `(index, passed)` becomes `(7, 1)`, `(7, 2)` and `(8, 0)`.
+    /// Moves the position past one change. If entry 8 has three, `(index, passed)` becomes `(7, 1)`, `(7, 2)`
+    /// and `(8, 0)`.
     fn move_past(&mut self, change: &Event, is_last_of_entry: bool) {
         if is_last_of_entry {
             (*self.index, self.progress.passed) = (change.index, 0);
@@ -202,7 +210,8 @@ impl HistoryReader<'_> {
         match cause {
             Cause::Write | Cause::TtlChange | Cause::Expiry | Cause::Transaction(_) => {
                 let placed = if self.wants_places { change.placed.clone() } else { None };
-                // An event counts only its share of the places, but a reply has all of them for any one event.
+                // An event counts only its share of the places, but a reply has all of them for any one
+                // event.
                 if let Some(placed) = &placed
                     && self.events.last().is_none_or(|last| last.index != index)
                 {
@@ -216,8 +225,9 @@ impl HistoryReader<'_> {
                 });
             }
             Cause::CollectionChanged => {
-                // The queue has only the collection's name and revision. `try_finish_collection` reads the changed keys
-                // from the collection, in the order of their *sub-revisions* (their places within the revision) and names.
+                // The queue has only the collection's name and revision. `try_finish_collection` reads the
+                // changed keys from the collection, in the order of their *sub-revisions* (their places
+                // within the revision) and names.
                 let (sub_revision, from) = (Some(0), Key::new(b""));
                 self.progress.unfinished =
                     Some(Unfinished { collection: key, revision: version, sub_revision, from });
@@ -235,8 +245,8 @@ impl HistoryReader<'_> {
 
     /// Adds an event for each of these keys of a collection.
     fn push_items(&mut self, collection: &Key, kind: EventKind, items: Vec<CollectionItem>) {
-        // The events carry the index of the entry that is being read. While more changes of that entry follow, `self.index` is
-        // still before it, so the index comes from the queue.
+        // The events carry the index of the entry that is being read. While more changes of that entry
+        // follow, `self.index` is still before it, so the index comes from the queue.
         let mut index = *self.index;
         if self.is_within_entry()
             && let Ok(mut changes) = self.queue.after_for(index, self.prefixes)
@@ -250,8 +260,8 @@ impl HistoryReader<'_> {
         }
     }
 
-    /// Lists a collection again, instead of reporting its changes up to the end of the log. An event of `kind` tells the
-    /// watcher why.
+    /// Lists a collection again, instead of reporting its changes up to the end of the log. An event of
+    /// `kind` tells the watcher why.
     fn relist(&mut self, name: Key, kind: EventKind) {
         let collections = self.records.collections();
         let (revision, is_missing) =
@@ -265,13 +275,15 @@ impl HistoryReader<'_> {
         }
     }
 
-    /// Makes the listing of a collection at `revision` the unfinished work, which `try_finish_collection` sends.
+    /// Makes the listing of a collection at `revision` the unfinished work, which `try_finish_collection`
+    /// sends.
     fn begin_listing(&mut self, collection: Key, revision: Index) {
         self.progress.unfinished =
             Some(Unfinished { collection, revision, sub_revision: None, from: Key::new(b"") });
     }
 
-    /// Sends the next part of `progress.unfinished`, if there is one. Returns whether nothing is unfinished any more.
+    /// Sends the next part of `progress.unfinished`, if there is one. Returns whether nothing is unfinished
+    /// any more.
     fn try_finish_collection(&mut self) -> bool {
         while let Some(Unfinished { collection: name, revision, sub_revision, from }) =
             self.progress.unfinished.take()
@@ -290,8 +302,8 @@ impl HistoryReader<'_> {
         self.progress.unfinished.is_none()
     }
 
-    /// Sends the next part of the keys that one revision has changed, and leaves the rest in `progress.unfinished`. Returns
-    /// `false` if the collection no longer has that revision.
+    /// Sends the next part of the keys that one revision has changed, and leaves the rest in
+    /// `progress.unfinished`. Returns `false` if the collection no longer has that revision.
     fn send_revision_part(&mut self, name: &Key, revision: Index, sub_revision: u32, from: Key) -> bool {
         let records = self.records;
         let collection = records.collections().get(name);
@@ -310,8 +322,9 @@ impl HistoryReader<'_> {
         true
     }
 
-    /// Sends the next page of a collection's listing if the budget allows, and leaves the rest in `progress.unfinished`. Returns
-    /// `false` if it finds that the collection no longer has the listed revision.
+    /// Sends the next page of a collection's listing if the budget allows, and leaves the rest in
+    /// `progress.unfinished`. Returns `false` if it finds that the collection no longer has the listed
+    /// revision.
     fn send_listing_page(&mut self, name: &Key, revision: Index, from: Key) -> bool {
         let records = self.records;
         let collection = records.collections().get(name);
@@ -335,9 +348,10 @@ impl HistoryReader<'_> {
         PageBudget { keys_max: ring::to_u64(keys_max), bytes_max: ring::to_u64(self.budget.bytes) }
     }
 
-    /// The most bytes of items in one part of a revision, so that their events fit about `entry_bytes`. Each event adds the
-    /// collection's name to its item, which matters most for the smallest items. For example, a name of 80 bytes turns an item of
-    /// 40 bytes into an event of about 120, so the items get a third of `entry_bytes`.
+    /// The most bytes of items in one part of a revision, so that their events fit about `entry_bytes`. Each
+    /// event adds the collection's name to its item, which matters most for the smallest items. For example,
+    /// a name of 80 bytes turns an item of 40 bytes into an event of about 120, so the items get a third of
+    /// `entry_bytes`.
     fn part_bytes_max(&self, name: &Key) -> usize {
         let growth_factor = 1 + name.as_bytes().len().div_ceil(ITEM_BYTES_MIN);
         self.budget.entry_bytes / growth_factor
@@ -354,8 +368,8 @@ impl HistoryReader<'_> {
                     self.progress.unlisted_from = Some(key.clone());
                     return;
                 }
-                // A key that a transaction has locked is listed with its value from before that transaction, whose write will
-                // be an event. If it has no such value, it is left out.
+                // A key that a transaction has locked is listed with its value from before that transaction,
+                // whose write will be an event. If it has no such value, it is left out.
                 let Some(record) = view.record else { continue };
                 let event = WatchEvent::new(self.head, EventKind::Listed, key.clone(), record.version);
                 self.push(WatchEvent { value: record.to_value(), ..event });
@@ -376,7 +390,8 @@ impl HistoryReader<'_> {
                     return;
                 }
                 self.budget.spend(SKIPPED_BYTES);
-                // The collection counts as listed from here on. What does not fit this reply stays in `unfinished`.
+                // The collection counts as listed from here on. What does not fit this reply stays in
+                // `unfinished`.
                 self.progress.unlisted_from = Some(name.successor());
                 self.begin_listing(name.clone(), collection.revision());
                 if !self.try_finish_collection() {

@@ -33,8 +33,8 @@ pub(super) struct Interests {
     /// The lengths of those prefixes. A key is looked up once for each length.
     lengths: BTreeSet<usize>,
     polled: Vec<Key>,
-    /// The polled prefixes have at most `PREFIX_BYTES_MAX - cut_bytes` bytes. New ones are shortened to that length too, so
-    /// that they also cover similar prefixes that are added later.
+    /// The polled prefixes have at most `PREFIX_BYTES_MAX - cut_bytes` bytes. New ones are shortened to that
+    /// length too, so that they also cover similar prefixes that are added later.
     cut_bytes: usize,
 }
 
@@ -67,7 +67,8 @@ impl Interests {
         }
     }
 
-    /// Forgets the prefixes that no request has had for some time. The polls never cover more keys afterwards.
+    /// Forgets the prefixes that no request has had for some time. The polls never cover more keys
+    /// afterwards.
     pub(super) fn forget_unused(&mut self, now: Time, unused: Duration) {
         let count = self.all.len();
         self.all.retain(|_, interest| !interest.requests.is_empty() || now.since(interest.left_at) < unused);
@@ -96,8 +97,8 @@ pub(super) fn disjoint(prefixes: &[Key]) -> Vec<Key> {
     all
 }
 
-/// Shortens the prefixes until at most `PREFIXES_MAX` remain, which cover all the given ones. Also returns by how many bytes
-/// their greatest allowed length is below `PREFIX_BYTES_MAX`.
+/// Shortens the prefixes until at most `PREFIXES_MAX` remain, which cover all the given ones. Also returns by
+/// how many bytes their greatest allowed length is below `PREFIX_BYTES_MAX`.
 fn common_prefixes<'a>(prefixes: impl Iterator<Item = &'a [u8]>, mut cut_bytes: usize) -> (Vec<Key>, usize) {
     let mut all: Vec<&[u8]> = prefixes.collect();
     all.sort_unstable();

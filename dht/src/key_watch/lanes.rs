@@ -22,7 +22,8 @@ use paxos::Index;
 use ring::{NodeId, PartitionId, Time};
 use std::collections::VecDeque;
 
-/// The events that a feed keeps take at most the node's memory limit divided by this, and at most `RECENT_BYTES_MAX`.
+/// The events that a feed keeps take at most the node's memory limit divided by this, and at most
+/// `RECENT_BYTES_MAX`.
 const MEMORY_DIVISOR: usize = 512;
 const RECENT_BYTES_MAX: usize = 2 << 20;
 
@@ -37,7 +38,8 @@ pub(super) struct Lane {
     pub(super) is_unreachable: bool,
     /// How far the lane is behind: a lower bound of the age of the oldest change that it has not received.
     pub(super) lag_ms: u64,
-    /// The shared position. Until a leader has given one, it is [`CURSOR_NOW`], the placeholder for "from now on".
+    /// The shared position. Until a leader has given one, it is [`CURSOR_NOW`], the placeholder for "from now
+    /// on".
     pub(super) reached: Index,
     /// A lower bound of the watermark at the shared position. Only a feed of whole transactions has it.
     pub(super) watermark: Index,
@@ -66,8 +68,8 @@ impl Lane {
     }
 }
 
-/// What every request needs to know of all lanes. One event can end thousands of requests, which then share one pass over the
-/// lanes.
+/// What every request needs to know of all lanes. One event can end thousands of requests, which then share
+/// one pass over the lanes.
 #[derive(Debug, Default)]
 pub(super) struct Overview {
     /// The shared position, by partition.
@@ -112,8 +114,8 @@ impl Overview {
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     all: Vec<Lane>,
-    /// The batches in which the kept events have arrived, oldest first, each with its partition, last log index and size. The
-    /// oldest batch is dropped first, whichever lane has it.
+    /// The batches in which the kept events have arrived, oldest first, each with its partition, last log
+    /// index and size. The oldest batch is dropped first, whichever lane has it.
     batches: VecDeque<(PartitionId, Index, usize)>,
     /// The total size of those batches.
     bytes: usize,
@@ -163,7 +165,8 @@ impl Lanes {
         self.overview.get_or_insert_with(|| Overview::of(&self.all))
     }
 
-    /// Marks those partitions of a watcher as unreachable whose leaders have been silent for longer than `silence_max`.
+    /// Marks those partitions of a watcher as unreachable whose leaders have been silent for longer than
+    /// `silence_max`.
     pub(super) fn mark_silent(&mut self, share: &Range<usize>, now: Time, silence_max: Duration) {
         let is_too_long_ago = |heard_at: Time| now.since(heard_at) > silence_max;
         // Usually no leader is silent, and the overview then stays valid for the next request.
@@ -180,8 +183,8 @@ impl Lanes {
         (self.batches, self.bytes) = (VecDeque::new(), 0);
     }
 
-    /// Moves a partition's shared position to `up_to`, and keeps the events up to there. Drops the feed's oldest events if it
-    /// then has too many.
+    /// Moves a partition's shared position to `up_to`, and keeps the events up to there. Drops the feed's
+    /// oldest events if it then has too many.
     pub(super) fn advance(
         &mut self,
         ctx: &Context,

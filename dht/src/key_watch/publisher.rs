@@ -41,9 +41,9 @@ use store::history::Scope;
 use store::recovery::{recovery_epoch, recovery_id};
 use store::{Intent, Key};
 
-/// The least time between two *looks*, in which the parked polls read what is new at the replicas. It batches the changes of a
-/// busy node, since each key from a change log still has to be read. A history's events carry their values, so there is no such
-/// delay while a poll of a history is parked.
+/// The least time between two *looks*, in which the parked polls read what is new at the replicas. It batches
+/// the changes of a busy node, since each key from a change log still has to be read. A history's events
+/// carry their values, so there is no such delay while a poll of a history is parked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 /// A reply ends at about this size. A change in a change log counts as its key and `CHANGE_BYTES`.
 const REPLY_BYTES_MAX: usize = 128 << 10;
@@ -55,8 +55,9 @@ pub(super) const CONFIRMED_CHECKS: u32 = 3;
 #[derive(Debug)]
 struct Cursor {
     partition: PartitionId,
-    /// True if the gateway has sent this cursor here because it takes this node for the leader (`ChangePoll::led`). Otherwise
-    /// the cursor is *sought*: the gateway knows no leader that can serve it, and asks every replica.
+    /// True if the gateway has sent this cursor here because it takes this node for the leader
+    /// (`ChangePoll::led`). Otherwise the cursor is *sought*: the gateway knows no leader that can serve it,
+    /// and asks every replica.
     expects_leader: bool,
     /// The entry after which the gateway wants the changes.
     asked: Index,
@@ -68,7 +69,8 @@ struct Cursor {
     lag_ms: u64,
     /// Whether the last look at the replica has produced a report.
     has_news: bool,
-    /// A lower bound of the watermark at `reached`. Only a poll for whole transactions has this and the next two.
+    /// A lower bound of the watermark at `reached`. Only a poll for whole transactions has this and the next
+    /// two.
     watermark: Index,
     /// The most events of its report.
     events_max: usize,
@@ -107,7 +109,8 @@ impl Publisher {
         gateway: NodeRef,
         poll: ChangePoll,
     ) {
-        // From now on, this node lets its change logs use more memory, so that a watcher can fall further behind.
+        // From now on, this node lets its change logs use more memory, so that a watcher can fall further
+        // behind.
         ctx.memory.is_watched = true;
         let poll = ParkedPoll::new(ctx, gateway, WatchSource::Latest, poll, BTreeMap::new());
         self.begin(ctx, replicas, poll);
@@ -156,7 +159,8 @@ impl Publisher {
         self.begin(ctx, replicas, poll);
     }
 
-    /// Answers a poll at once, or parks it. Either way, it replaces the gateway's parked poll of the same source.
+    /// Answers a poll at once, or parks it. Either way, it replaces the gateway's parked poll of the same
+    /// source.
     fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut poll: ParkedPoll) {
         let key = (poll.gateway.id, poll.source.clone());
         // A duplicate or delayed poll must not replace a newer one.
@@ -171,7 +175,8 @@ impl Publisher {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        // `stepped` has the replicas that may have applied an entry, or gained or lost their leadership, since the last look.
+        // `stepped` has the replicas that may have applied an entry, or gained or lost their leadership,
+        // since the last look.
         let deadline = self.polls.values().map(|poll| poll.deadline).min()?;
         Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(self.next_look.max(ctx.now)) })
     }
@@ -234,7 +239,8 @@ impl ParkedPoll {
         self.cursors.get_mut(found)
     }
 
-    /// The *places* (indexes in `cursors`) to read, in order: those of the partitions in `only`, or all if it is `None`.
+    /// The *places* (indexes in `cursors`) to read, in order: those of the partitions in `only`, or all if it
+    /// is `None`.
     fn reading_order(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
         let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
         let mut places: Vec<usize> = match only {
@@ -244,13 +250,14 @@ impl ParkedPoll {
         // Each poll starts at another partition. Otherwise the first partitions could fill every reply.
         let first = usize::try_from(self.id).unwrap_or(0).checked_rem(places.len()).unwrap_or(0);
         places.rotate_left(first);
-        // Cursors with unfinished work go first (`false` sorts before `true`), because that work makes a position larger.
+        // Cursors with unfinished work go first (`false` sorts before `true`), because that work makes a
+        // position larger.
         places.sort_by_key(|place| self.cursors[*place].progress.is_none());
         places
     }
 
-    /// Follows the logs of the partitions in `only`, or of all if it is `None`. Replies if there is news or the poll is due, and
-    /// returns whether it has replied.
+    /// Follows the logs of the partitions in `only`, or of all if it is `None`. Replies if there is news or
+    /// the poll is due, and returns whether it has replied.
     fn try_reply(
         &mut self,
         ctx: &mut Context,
@@ -286,7 +293,8 @@ impl ParkedPoll {
         budget: &mut Budget,
     ) -> Option<WatchReport> {
         let cursor = &mut self.cursors[place];
-        // A replica that has violated an invariant (`is_stopped`), or is being loaded from a backup, counts as missing.
+        // A replica that has violated an invariant (`is_stopped`), or is being loaded from a backup, counts
+        // as missing.
         let replica =
             replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
         let (mut report, former_progress) = (cursor.empty_report(), cursor.progress.clone());
@@ -323,8 +331,9 @@ impl ParkedPoll {
         })
     }
 
-    /// Sends the reports that have news. Cursors that have only passed other keys' changes do not end the wait, but they are
-    /// reported with any reply (invariant 2). `is_complete` is false if the reply's budget has cut the reading short.
+    /// Sends the reports that have news. Cursors that have only passed other keys' changes do not end the
+    /// wait, but they are reported with any reply (invariant 2). `is_complete` is false if the reply's budget
+    /// has cut the reading short.
     fn reply(&self, ctx: &mut Context, mut reports: Vec<WatchReport>, is_complete: bool) {
         for cursor in &self.cursors {
             if !cursor.has_news && (cursor.reached != cursor.asked || cursor.lag_ms > 0) {
@@ -390,9 +399,11 @@ impl Cursor {
     /// Whether the gateway has to get this report now, after the cursor has followed its log.
     fn is_news(&self, report: &WatchReport) -> bool {
         let is_leader_mistaken = report.is_leader != self.expects_leader;
-        // The start has been moved: `CURSOR_NOW` got an index, or the change log has forgotten the changes after `asked`.
+        // The start has been moved: `CURSOR_NOW` got an index, or the change log has forgotten the changes
+        // after `asked`.
         let starts_elsewhere = report.after != self.asked;
-        // For a sought cursor, even an advance without an event is news, because no leader advances it for the gateway.
+        // For a sought cursor, even an advance without an event is news, because no leader advances it for
+        // the gateway.
         let has_sought_advance = !self.expects_leader && self.reached > self.asked;
         !report.events.is_empty()
             || report.loss.is_some()
@@ -402,7 +413,8 @@ impl Cursor {
             || self.awaited.is_met(self.reached, self.watermark)
     }
 
-    /// Advances through the change log as far as the budget allows, and reports each changed key with one of the prefixes once.
+    /// Advances through the change log as far as the budget allows, and reports each changed key with one of
+    /// the prefixes once.
     fn read_change_log(
         &mut self,
         p: &Partition,
@@ -411,14 +423,14 @@ impl Cursor {
         report: &mut WatchReport,
     ) {
         let (log, chosen) = (&p.records.change_log, p.log.chosen());
-        // `chosen` is the last decided entry. If the cursor is beyond it, this node does not answer as the leader: it was
-        // deposed, or has yet to learn what a follower knows.
+        // `chosen` is the last decided entry. If the cursor is beyond it, this node does not answer as the
+        // leader: it was deposed, or has yet to learn what a follower knows.
         report.is_leader = p.log.is_serving() && (self.asked == CURSOR_NOW || self.reached <= chosen);
         if report.is_leader && self.asked == CURSOR_NOW {
             (report.after, self.reached) = (chosen, chosen);
         } else if report.is_leader && self.reached < log.floor() {
-            // The change log has forgotten the changes up to its floor. The gateway sees that from the later start of the
-            // report.
+            // The change log has forgotten the changes up to its floor. The gateway sees that from the later
+            // start of the report.
             (report.after, self.reached) = (log.floor(), log.floor());
         }
         // Either nothing is new, or this replica cannot continue from the cursor.
@@ -453,12 +465,13 @@ impl Cursor {
     ) -> Result<(), PositionLoss> {
         let head = p.log.chosen();
         let is_start = matches!(self.reached, CURSOR_NOW | CURSOR_UNLISTED);
-        // A follower only continues from a plain index. It starts no position (invariant 5), and continues no unfinished work.
+        // A follower only continues from a plain index. It starts no position (invariant 5), and continues no
+        // unfinished work.
         if !report.is_leader && (is_start || self.progress.is_some()) {
             return Ok(());
         }
-        // This is checked first. A deposed leader may lack both the cursor's entry and the rule, and `NoRule` would be the
-        // wrong reason.
+        // This is checked first. A deposed leader may lack both the cursor's entry and the rule, and `NoRule`
+        // would be the wrong reason.
         if !is_start {
             check_is_in_log(self.reached, head)?;
         }
@@ -489,8 +502,8 @@ impl Cursor {
         read
     }
 
-    /// How far the watcher is behind, as a lower bound: the age of the oldest wanted change that it has not got yet. That is
-    /// the next event in the history, or a transaction's write that still waits in its lock.
+    /// How far the watcher is behind, as a lower bound: the age of the oldest wanted change that it has not
+    /// got yet. That is the next event in the history, or a transaction's write that still waits in its lock.
     fn measure_lag_ms(&self, ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> u64 {
         let mut lag = Duration::ZERO;
         if self.reached < p.log.chosen()
@@ -505,7 +518,8 @@ impl Cursor {
     }
 }
 
-/// Whether this replica leads, and a quorum has confirmed that lately (invariant 5). Any other counts as a follower.
+/// Whether this replica leads, and a quorum has confirmed that lately (invariant 5). Any other counts as a
+/// follower.
 fn is_confirmed_leader(ctx: &Context, p: &mut Partition, freshness_interval: Duration) -> bool {
     // The `age` is the time since the last successful freshness check. A leader that has had none yet passes.
     p.log.is_serving() && p.age(ctx, None).is_none_or(|age| age <= freshness_interval * CONFIRMED_CHECKS)
@@ -513,11 +527,12 @@ fn is_confirmed_leader(ctx: &Context, p: &mut Partition, freshness_interval: Dur
 
 /// Checks that the cursor `index` belongs to the log whose last decided entry is `head`.
 fn check_is_in_log(index: Index, head: Index) -> Result<(), PositionLoss> {
-    // A forced recovery continues a log that has lost its quorum, and may lose entries. The upper bits of an index name the
-    // last recovery before it: `recovery_id` identifies that, and `recovery_epoch` orders the recoveries.
+    // A forced recovery continues a log that has lost its quorum, and may lose entries. The upper bits of an
+    // index name the last recovery before it: `recovery_id` identifies that, and `recovery_epoch` orders the
+    // recoveries.
     if recovery_id(index) != recovery_id(head) {
-        // If the cursor is from a later recovery, this replica is behind it (`Ahead`). Otherwise a recovery since then may have
-        // lost entries that the watcher has seen (`Salvaged`).
+        // If the cursor is from a later recovery, this replica is behind it (`Ahead`). Otherwise a recovery
+        // since then may have lost entries that the watcher has seen (`Salvaged`).
         let is_later = recovery_epoch(index) > recovery_epoch(head);
         return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
     }
@@ -527,18 +542,19 @@ fn check_is_in_log(index: Index, head: Index) -> Result<(), PositionLoss> {
     Ok(())
 }
 
-/// For how long a transaction's write to a wanted key has waited in its lock, or zero if none is known to wait.
+/// For how long a transaction's write to a wanted key has waited in its lock, or zero if none is known to
+/// wait.
 fn pending_write_age(ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> Duration {
-    // Locks have no timestamps. The replica remembers only one freshness check from before its locks, so only the oldest lock
-    // can be dated. A lock with `Intent::Keep` writes nothing.
+    // Locks have no timestamps. The replica remembers only one freshness check from before its locks, so only
+    // the oldest lock can be dated. A lock with `Intent::Keep` writes nothing.
     let oldest = p.records.locks().map(|(_, lock)| lock.version).min();
     let is_pending = wanted.scope == Scope::Keys
         && p.records.locks().any(|(key, lock)| {
             Some(lock.version) == oldest && lock.intent != Intent::Keep && has_prefix(key, wanted.prefixes)
         });
     if is_pending && let Some(age) = p.age(ctx, oldest) {
-        // `age` counts from the last check before the lock was taken, so it is too high by the time between the two.
-        // Subtracting two intervals keeps the result a lower bound.
+        // `age` counts from the last check before the lock was taken, so it is too high by the time between
+        // the two. Subtracting two intervals keeps the result a lower bound.
         age.saturating_sub(wanted.freshness_interval * 2)
     } else {
         Duration::ZERO

@@ -16,8 +16,8 @@ use ring::{NodeId, Time};
 use std::collections::BTreeMap;
 use store::history::RULES_MAX;
 
-/// Each rule needs up to two feeds, and `Latest` needs one. The rest is room for watches of rules that this node has not heard of yet,
-/// or that do not exist.
+/// Each rule needs up to two feeds, and `Latest` needs one. The rest is room for watches of rules that this
+/// node has not heard of yet, or that do not exist.
 const FEEDS_MAX: usize = 3 * RULES_MAX;
 
 /// The watch requests of one gateway.
@@ -39,8 +39,8 @@ impl Subscriber {
         let Some(ring) = ctx.ring else {
             return ctx.reply(id, Reply::Failed(Failure::NotReady { phase: ctx.phase }));
         };
-        // Widening the prefix to that of its rule makes all watchers of the rule share a feed. If this node has not heard of
-        // the rule yet, the prefix stays as it is, and the leaders look the rule up.
+        // Widening the prefix to that of its rule makes all watchers of the rule share a feed. If this node
+        // has not heard of the rule yet, the prefix stays as it is, and the leaders look the rule up.
         let rule = watch.source.rule().and_then(|(scope, prefix)| ctx.history_rules.covering(scope, prefix));
         if let Some(rule) = rule
             && let WatchSource::History(_, prefix) | WatchSource::Transactions(prefix) = &mut watch.source
@@ -48,7 +48,8 @@ impl Subscriber {
             *prefix = rule.prefix.clone();
         }
         let has_no_room = self.feeds.len() >= FEEDS_MAX && !self.feeds.contains_key(&watch.source);
-        // This cluster cannot have issued such a position. `CURSOR_NOW` is no log index, but a placeholder for "start now".
+        // This cluster cannot have issued such a position. `CURSOR_NOW` is no log index, but a placeholder
+        // for "start now".
         let is_foreign =
             |p: &WatchPosition| p.ring != ring || p.indexes.len() != count || p.indexes.contains(&CURSOR_NOW);
         if has_no_room
@@ -80,7 +81,8 @@ impl Subscriber {
         self.feeds.retain(|_, feed| !feed.is_disposable());
     }
 
-    /// Passes a leader's answer to the feed that has polled it, and drops the feeds that are no longer needed.
+    /// Passes a leader's answer to the feed that has polled it, and drops the feeds that are no longer
+    /// needed.
     pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeId, reply: WatchReply) {
         if let Some(feed) = self.feeds.values_mut().find(|feed| feed.awaits(from, reply.id)) {
             feed.on_reply(ctx, from, reply);

@@ -39,15 +39,17 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 pub(super) enum Goal {
     /// The changes after its position.
     Changes,
-    /// No events, but the current position, from which a new watcher starts. The request counts as behind in each partition
-    /// until that partition's leader has replied.
+    /// No events, but the current position, from which a new watcher starts. The request counts as behind in
+    /// each partition until that partition's leader has replied.
     Start,
-    /// Only which leaders are unreachable. It runs like `Start`, but ends early, and names the partitions without a reply.
+    /// Only which leaders are unreachable. It runs like `Start`, but ends early, and names the partitions
+    /// without a reply.
     Probe,
 }
 
-/// A leader has said that it cannot continue from the request's position, for example because it has forgotten the changes
-/// after it. Another replica, or a later leader, may still do so, so the feed waits a while before it reports the loss.
+/// A leader has said that it cannot continue from the request's position, for example because it has
+/// forgotten the changes after it. Another replica, or a later leader, may still do so, so the feed waits a
+/// while before it reports the loss.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Doubt {
     pub(super) leader: NodeId,
@@ -70,8 +72,8 @@ pub(super) struct Waiting {
     pub(super) demand: Demand,
 
     // How far it has come in each partition.
-    /// Valid only for the partitions in `behind`. In the others, the feed's position applies, and `complete_position` copies it
-    /// here for the reply.
+    /// Valid only for the partitions in `behind`. In the others, the feed's position applies, and
+    /// `complete_position` copies it here for the reply.
     pub(super) position: WatchPosition,
     pub(super) behind: BTreeSet<PartitionId>,
     pub(super) doubts: BTreeMap<PartitionId, Doubt>,
@@ -104,7 +106,8 @@ impl Waiting {
             None => Goal::Start,
         };
         let start = || {
-            // A new watcher asks the leaders of its own partitions. The indexes of the other partitions are not used.
+            // A new watcher asks the leaders of its own partitions. The indexes of the other partitions are
+            // not used.
             let index = |slot| if share.contains(&slot) { CURSOR_NOW } else { 0 };
             WatchPosition { ring, indexes: (0..count).map(index).collect(), progress: BTreeMap::new() }
         };
@@ -135,8 +138,8 @@ impl Waiting {
             && !self.behind.contains(&partition)
     }
 
-    /// Finds the partitions in which a new request is behind its feed's position. It is current only if it wants changes, is
-    /// exactly at that position, and has no unfinished work there, such as a listing.
+    /// Finds the partitions in which a new request is behind its feed's position. It is current only if it
+    /// wants changes, is exactly at that position, and has no unfinished work there, such as a listing.
     pub(super) fn find_behind(&mut self, feed_indexes: &[Index]) {
         let WatchPosition { indexes, progress, .. } = &self.position;
         let (share, wants_changes) = (self.share.clone(), self.goal == Goal::Changes);
@@ -169,7 +172,8 @@ impl Waiting {
         }
     }
 
-    /// Detaches the request from its feed in one partition, where it goes on with reads of its own after the entry `index`.
+    /// Detaches the request from its feed in one partition, where it goes on with reads of its own after the
+    /// entry `index`.
     pub(super) fn fall_behind(&mut self, partition: PartitionId, index: Index) {
         self.position.indexes[partition.index()] = index;
         self.behind.insert(partition);
@@ -203,8 +207,8 @@ impl Waiting {
     /// Whether the request can be answered before its time is up.
     pub(super) fn is_ready(&self) -> bool {
         match self.goal {
-            // A reply now would discard the reads in flight. It would also end the doubts, whose waiting time the next request
-            // would start again, so that a loss might never be reported.
+            // A reply now would discard the reads in flight. It would also end the doubts, whose waiting time
+            // the next request would start again, so that a loss might never be reported.
             Goal::Changes => self.has_news && self.reading.is_empty() && self.doubts.is_empty(),
             Goal::Start | Goal::Probe => self.behind.is_empty(),
         }
@@ -226,13 +230,15 @@ impl Waiting {
         }
     }
 
-    /// Handles a report that answers one of the request's own reads. The report covers the entries after `report.after` and up
-    /// to `report.up_to`. Returns whether the position has moved, or why the sender cannot continue from it.
+    /// Handles a report that answers one of the request's own reads. The report covers the entries after
+    /// `report.after` and up to `report.up_to`. Returns whether the position has moved, or why the sender
+    /// cannot continue from it.
     pub(super) fn on_report(&mut self, read: &Read, report: &WatchReport) -> Result<bool, PositionLoss> {
         let partition = report.partition;
         let Some(&index) = self.position.indexes.get(partition.index()) else { return Ok(false) };
         let progress = self.position.progress.get(&partition);
-        // The report is outdated if the position has moved since the read was sent, for example by another node's reply.
+        // The report is outdated if the position has moved since the read was sent, for example by another
+        // node's reply.
         if !self.behind.contains(&partition)
             || read.cursors.get(&partition) != Some(&index)
             || read.progress.get(&partition) != progress
@@ -248,14 +254,16 @@ impl Waiting {
         let events = Vec::from_iter(&report.events);
         let had_unfinished_work = index == CURSOR_UNLISTED || progress.is_some();
         let has_moved = report.up_to != index || report.progress.as_deref() != progress || !events.is_empty();
-        // A request without events takes a report of any size, since its sender has kept to the limits as far as it could.
+        // A request without events takes a report of any size, since its sender has kept to the limits as far
+        // as it could.
         let fits = self.events.is_empty() || self.has_room(&events);
         // `CURSOR_NOW` as the report's end is no log index, so it cannot become the position.
         if !has_moved || report.up_to == CURSOR_NOW || !fits {
             return Ok(false);
         }
         self.take(partition, &events);
-        // A step of a listing is worth a reply even without events, whereas an index that has merely advanced is not.
+        // A step of a listing is worth a reply even without events, whereas an index that has merely advanced
+        // is not.
         self.has_news |= had_unfinished_work;
         self.position.indexes[partition.index()] = report.up_to;
         match &report.progress {

@@ -57,9 +57,11 @@ struct PendingJoin {
 /// The bootstrap state of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Bootstrap {
-    /// The founders of this node's ring and their initial positions on the hash circle. The bootstrapping node is the first.
+    /// The founders of this node's ring and their initial positions on the hash circle. The bootstrapping
+    /// node is the first.
     founders: Vec<(Position, NodeRef)>,
-    /// Their zones, processes and memory limits at that time, from which every founder must derive the same initial members.
+    /// Their zones, processes and memory limits at that time, from which every founder must derive the same
+    /// initial members.
     founder_profiles: Vec<(NodeId, Profile)>,
     /// Empty rings that this node's ring, or one that it was in before, has replaced.
     replaced: Vec<RingId>,
@@ -85,10 +87,11 @@ impl Bootstrap {
         is_new
     }
 
-    /// Schedules a lone founder's rebootstrap after a join request, late enough to include nodes that start at the same time.
-    /// `has_ring` says whether the joining node is in a ring of its own.
+    /// Schedules a lone founder's rebootstrap after a join request, late enough to include nodes that start
+    /// at the same time. `has_ring` says whether the joining node is in a ring of its own.
     pub(crate) fn schedule_rebootstrap(&mut self, ctx: &Context, has_ring: bool) {
-        // A node with its own ring should not be kept waiting: it admits no other node meanwhile, and its request expires soon.
+        // A node with its own ring should not be kept waiting: it admits no other node meanwhile, and its
+        // request expires soon.
         let wait = if has_ring { Duration::ZERO } else { GATHER_WINDOW };
         let at = ctx.now + wait;
         self.gather_deadline = Some(self.gather_deadline.map_or(at, |t| t.min(at)));
@@ -112,11 +115,12 @@ impl Bootstrap {
         let mut co_founders = Vec::new();
         let mut others = Vec::new();
         for join in core::mem::take(&mut self.pending_joins) {
-            // A waiting node repeats its request in every interval, so an old request is from a node that has given up.
+            // A waiting node repeats its request in every interval, so an old request is from a node that has
+            // given up.
             let is_fresh = ctx.now.since(join.requested_at) <= ctx.config.rejoin_probe_interval * 2;
-            // Two nodes may each have created a ring, and ask to join each other while they are still on probation, the phase
-            // before `Member`. If each took the other as a co-founder, there would be two rings again. So only the lower id
-            // may.
+            // Two nodes may each have created a ring, and ask to join each other while they are still on
+            // probation, the phase before `Member`. If each took the other as a co-founder, there would be
+            // two rings again. So only the lower id may.
             let may_take = !join.has_ring || join.info.node.id > ctx.me.id || ctx.phase == Phase::Member;
             if is_fresh && may_take {
                 co_founders.push(join.info);
@@ -136,7 +140,8 @@ impl Bootstrap {
     ) {
         replicas.clear(ctx);
         let old_ring = ctx.ring;
-        // A mark in a ring's id closes it to clients until a backup is restored into it. The new ring inherits that mark.
+        // A mark in a ring's id closes it to clients until a backup is restored into it. The new ring
+        // inherits that mark.
         let awaits_restore =
             ctx.config.awaits_restore || old_ring.is_some_and(restore_wait::is_marked_for_restore);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
@@ -144,8 +149,8 @@ impl Bootstrap {
         ctx.enter_ring(ring, has_data);
         // The keys' versions start from the wall clock, so that they are above those of any earlier ring.
         ctx.first_version = ctx.version_clock_ms().map_or(0, |ms| VersionScale::Short.version_at(ms));
-        // The current layout (number of copies and placement rule) becomes the new ring's founding layout, because an operator
-        // may have changed it in the empty ring.
+        // The current layout (number of copies and placement rule) becomes the new ring's founding layout,
+        // because an operator may have changed it in the empty ring.
         let (founding, current) = (ctx.layout(), ctx.layout());
         ctx.enter_layout(founding, current);
         self.add_replaced(old_ring.as_slice());
@@ -192,8 +197,8 @@ impl Bootstrap {
         self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
     }
 
-    /// Whether the ring that `info` describes is empty and was replaced. Its members will abandon it, so no node should
-    /// join it.
+    /// Whether the ring that `info` describes is empty and was replaced. Its members will abandon it, so no
+    /// node should join it.
     pub(crate) fn is_obsolete(&self, info: &RingInfo) -> bool {
         !info.has_data && self.replaced.contains(&info.ring)
     }
@@ -264,7 +269,8 @@ impl Bootstrap {
         })
     }
 
-    /// Whether this node's ring is empty and the ring `by` has replaced it, so that this node should abandon its ring.
+    /// Whether this node's ring is empty and the ring `by` has replaced it, so that this node should abandon
+    /// its ring.
     pub(crate) fn is_replaced(ctx: &Context, replicas: &Replicas, by: &RingInfo) -> bool {
         // A durable node also trusts what it knows of the whole ring, even if its own replicas are empty.
         let remembers_data = ctx.me.id.is_durable() && ctx.members.has_data();
@@ -274,8 +280,8 @@ impl Bootstrap {
             && !remembers_data
     }
 
-    /// Whether this node should bootstrap again: no live node has data, and no node with data can return. It is called
-    /// periodically, and notes in `lost_since` for how long the ring has seemed lost.
+    /// Whether this node should bootstrap again: no live node has data, and no node with data can return. It
+    /// is called periodically, and notes in `lost_since` for how long the ring has seemed lost.
     pub(crate) fn should_rebootstrap(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
         if !seems_lost(ctx, replicas) {
             self.lost_since = None;
@@ -284,13 +290,15 @@ impl Bootstrap {
         let lost_since = *self.lost_since.get_or_insert(ctx.now);
         // The members that are declared dead only for their silence, without a proof.
         let silent_members = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
-        // A turn is the time that one node gets to replace the ring, before the next one may (`turns_before_mine`).
+        // A turn is the time that one node gets to replace the ring, before the next one may
+        // (`turns_before_mine`).
         let turn = ctx.timeout(Timing::BootstrapTurn);
         let wait = if silent_members == 0 {
             // All dead members are proved dead, so none of them can be serving clients.
             Duration::ZERO
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
-            // Even if the silent nodes are alive, they have decided nothing without this node. They get one turn to reappear.
+            // Even if the silent nodes are alive, they have decided nothing without this node. They get one
+            // turn to reappear.
             turn
         } else {
             // A silent node with replicas may only be cut off, and be acknowledging writes.
@@ -299,8 +307,9 @@ impl Bootstrap {
         ctx.now.since(lost_since) >= wait + turn * turns_before_mine(ctx, replicas)
     }
 
-    /// Whether this node bootstrapped the ring, has a replica of every partition, and is part of every quorum. In a ring of
-    /// two, both nodes are in every quorum, and the first condition keeps them from both bootstrapping again.
+    /// Whether this node bootstrapped the ring, has a replica of every partition, and is part of every
+    /// quorum. In a ring of two, both nodes are in every quorum, and the first condition keeps them from both
+    /// bootstrapping again.
     fn is_founder_in_every_quorum(&self, ctx: &Context, replicas: &Replicas) -> bool {
         self.founders.first().is_some_and(|(_, node)| node.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
@@ -308,7 +317,8 @@ impl Bootstrap {
     }
 }
 
-/// Makes this node and `others` the only members, each at a new position. Returns those positions, this node's first.
+/// Makes this node and `others` the only members, each at a new position. Returns those positions, this
+/// node's first.
 fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position, NodeRef)> {
     let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
     for id in former {
@@ -331,8 +341,8 @@ fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position,
     });
     let admitted = |other: MemberInfo| MemberInfo {
         position: position_of(other.node.id),
-        // The incarnation is the version of a member's gossiped entry, which the member raises when it changes that entry. So 1
-        // shows that it has not confirmed its join yet.
+        // The incarnation is the version of a member's gossiped entry, which the member raises when it
+        // changes that entry. So 1 shows that it has not confirmed its join yet.
         incarnation: 1,
         state: MemberState::Alive,
         replicas: 0,
@@ -343,8 +353,8 @@ fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position,
     founders
 }
 
-/// Assigns the partitions to the founders. Memory-only nodes get replicas only if there are fewer durable founders than copies.
-/// A gateway, which only forwards requests, never gets any.
+/// Assigns the partitions to the founders. Memory-only nodes get replicas only if there are fewer durable
+/// founders than copies. A gateway, which only forwards requests, never gets any.
 fn initial_placement(
     ctx: &Context,
     founders: &[(Position, NodeRef)],
@@ -362,8 +372,9 @@ fn initial_placement(
     Placement::new(ctx.partitions, ctx.founding_layout, holders, profiles.collect())
 }
 
-/// How many nodes may replace a lost ring before this one does. Nodes without replicas take turns in the order of their ids, so
-/// that only one of them bootstraps. A node with replicas need not wait, because its replicas keep the others from bootstrapping.
+/// How many nodes may replace a lost ring before this one does. Nodes without replicas take turns in the
+/// order of their ids, so that only one of them bootstraps. A node with replicas need not wait, because its
+/// replicas keep the others from bootstrapping.
 fn turns_before_mine(ctx: &Context, replicas: &Replicas) -> u32 {
     let lower_ids = ctx.members.in_ring().filter(|m| m.node.id < ctx.me.id).count();
     if replicas.is_empty() { u32::try_from(lower_ids).unwrap_or(u32::MAX) } else { 0 }
@@ -375,11 +386,11 @@ fn seems_lost(ctx: &Context, replicas: &Replicas) -> bool {
     if ctx.phase != Phase::Member || !has_dead_member || ctx.members.absent().next().is_some() {
         return false;
     }
-    // The ring is stuck if a local replica lacks a quorum. If this node has none, and no other has any either, there is no
-    // replica left at all.
+    // The ring is stuck if a local replica lacks a quorum. If this node has none, and no other has any
+    // either, there is no replica left at all.
     let is_stuck = replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p));
-    // Any replica on another node might have data. A node with incarnation 1 was just admitted (`replace_members`), and may
-    // have replicas that it has not gossiped yet.
+    // Any replica on another node might have data. A node with incarnation 1 was just admitted
+    // (`replace_members`), and may have replicas that it has not gossiped yet.
     let may_have_replicas = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
     let mut others = ctx.members.in_ring().filter(|m| m.node.id != ctx.me.id);
     is_stuck && !others.any(may_have_replicas) && knows_no_data(ctx, replicas)

@@ -28,10 +28,11 @@ use std::collections::BTreeMap;
 
 /// How long the address of a missing member is probed.
 const PROBE_DURATION: Duration = Duration::from_hours(1);
-/// For each this many nodes in the ring, a node waits one more interval between probes, so that the probes of all nodes do not
-/// overwhelm a member that is only slow.
+/// For each this many nodes in the ring, a node waits one more interval between probes, so that the probes of
+/// all nodes do not overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;
-/// The pause between two rounds of probes is at least this part of the longest time for which a member has been missing.
+/// The pause between two rounds of probes is at least this part of the longest time for which a member has
+/// been missing.
 const BACKOFF_DIVISOR: u32 = 16;
 
 /// The number of extra intervals between probes in a ring of this size.
@@ -91,8 +92,9 @@ impl DeathProofs {
         self.next_probe = Some(self.next_probe.map_or(at, |scheduled| scheduled.min(at)));
     }
 
-    /// Resumes probing the members that are declared dead, but not proved dead, and whose address another member now has. A
-    /// delayed message from the dead process may have stopped the probing (see `on_contact`).
+    /// Resumes probing the members that are declared dead, but not proved dead, and whose address another
+    /// member now has. A delayed message from the dead process may have stopped the probing (see
+    /// `on_contact`).
     pub(crate) fn probe_replaced(&mut self, ctx: &mut Context) {
         let is_taken = |n: &NodeRef| ctx.members.iter().any(|m| m.is_in_ring() && m.info.node.addr == n.addr);
         let lost = ctx.members.dead_infos().map(|m| m.node).filter(|n| !self.missing.contains_key(&n.id));
@@ -120,7 +122,8 @@ impl DeathProofs {
         }
         self.own_nonce = ctx.next_id();
         self.owns_address = false;
-        // `NodeId::ANY` addresses whichever process listens there, so the probe goes through the network even to this node.
+        // `NodeId::ANY` addresses whichever process listens there, so the probe goes through the network even
+        // to this node.
         let own = NodeRef { id: NodeId::ANY, addr: ctx.me.addr };
         ctx.send(own, Message::IdentityProbe { nonce: self.own_nonce });
         let mut longest_absence = Duration::ZERO;
@@ -136,7 +139,8 @@ impl DeathProofs {
         // Back off over time: a restart usually comes soon, and a late one is not urgent.
         let wait = (ctx.config.rejoin_probe_interval * (1 + probe_slowdown(ctx)))
             .max(longest_absence / BACKOFF_DIVISOR);
-        // The next round replaces the nonces, so it waits at least two round trips for the replies to this one.
+        // The next round replaces the nonces, so it waits at least two round trips for the replies to this
+        // one.
         let round_trip = |id: &NodeId| ctx.members.round_trip(*id).unwrap_or(ctx.round_trip_max());
         let reply_time = self.missing.keys().map(round_trip).max().unwrap_or_default() * 2;
         self.next_probe = Some(now + ctx.jitter(wait.max(reply_time)));

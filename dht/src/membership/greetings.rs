@@ -44,7 +44,8 @@ const ROUND_MAX: usize = 64;
 /// The number of peers per second to which this node reports its mark.
 const MARK_RECEIVERS: usize = 3;
 
-/// Schedules the greetings of one node. A *round* greets the members that have yet to acknowledge its latest revision.
+/// Schedules the greetings of one node. A *round* greets the members that have yet to acknowledge its latest
+/// revision.
 #[derive(Debug, Default)]
 pub(crate) struct Greetings {
     next_round: Option<Time>,
@@ -57,8 +58,9 @@ pub(crate) struct Greetings {
 }
 
 impl Greetings {
-    /// Schedules a round, because a member may lack this node's latest revision. A large memory-only ring skips it while this
-    /// node has no change to report: no directory has to be checked there, and every node would have to greet every other.
+    /// Schedules a round, because a member may lack this node's latest revision. A large memory-only ring
+    /// skips it while this node has no change to report: no directory has to be checked there, and every node
+    /// would have to greet every other.
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
         // Revision 1 is the first.
         let has_change_to_report = ctx.peers.revision > 1;
@@ -69,8 +71,9 @@ impl Greetings {
         }
     }
 
-    /// Greets the nodes in `to_greet`, where a node is put when a message has to be dropped because that node has not replied
-    /// to a greeting yet (invariant 1). Also schedules a round if this node's revision has changed.
+    /// Greets the nodes in `to_greet`, where a node is put when a message has to be dropped because that node
+    /// has not replied to a greeting yet (invariant 1). Also schedules a round if this node's revision has
+    /// changed.
     #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(to) = ctx.peers.to_greet.pop() {
@@ -82,7 +85,8 @@ impl Greetings {
         }
     }
 
-    /// Runs the round that is due. If it has greeted any member, another round follows, in case a message is lost.
+    /// Runs the round that is due. If it has greeted any member, another round follows, in case a message is
+    /// lost.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         if self.next_round.is_none_or(|at| at > ctx.now) {
             return;
@@ -97,7 +101,8 @@ impl Greetings {
         }
     }
 
-    /// Greets at most `count_max` of `nodes`. Successive calls go round the list, so that every node gets its turn.
+    /// Greets at most `count_max` of `nodes`. Successive calls go round the list, so that every node gets its
+    /// turn.
     fn greet_some(&mut self, ctx: &mut Context, nodes: &[NodeRef], count_max: usize) {
         let first = self.cursor % nodes.len().max(1);
         let count = count_max.min(nodes.len());
@@ -138,7 +143,8 @@ pub(crate) fn greet_unless_recent(ctx: &mut Context, to: NodeRef) {
     }
 }
 
-/// Whether a durable member is known at another address. It has moved, or this is a second process with its id.
+/// Whether a durable member is known at another address. It has moved, or this is a second process with its
+/// id.
 pub(crate) fn is_displaced(ctx: &Context, node: NodeRef) -> bool {
     node.id.is_durable() && ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr)
 }
@@ -156,18 +162,21 @@ fn willingness(ctx: &Context) -> Willingness {
 
 /// Sends a greeting, which also serves as the reply to one.
 fn greet(ctx: &mut Context, to: NodeRef) {
-    // A reply is needed if the member has yet to acknowledge this node's revision. It is also needed from a member at a new
-    // address, because it shows which boot runs there.
+    // A reply is needed if the member has yet to acknowledge this node's revision. It is also needed from a
+    // member at a new address, because it shows which boot runs there.
     let is_settled = ctx.peers.is_up_to_date(to.id) && !is_displaced(ctx, to);
     let wants_reply = !is_settled && !ctx.peers.retired.contains(&to.id);
     let peer = ctx.peers.states.entry(to.id).or_default();
     peer.greeted_at = Some(ctx.now);
     let greeting = Greeting {
-        // `verified_at` is about this node's own directory: it is set once that has passed the check against the peer's reply.
+        // `verified_at` is about this node's own directory: it is set once that has passed the check against
+        // the peer's reply.
         is_verified: !ctx.me.id.is_durable() || peer.verified_at.is_some(),
-        // The token from the receiver's latest greeting, by which the receiver recognises this one as a reply.
+        // The token from the receiver's latest greeting, by which the receiver recognises this one as a
+        // reply.
         echo: peer.token,
-        // The receiver's revision that this node has recorded, or 0 if that is from another boot of the receiver.
+        // The receiver's revision that this node has recorded, or 0 if that is from another boot of the
+        // receiver.
         acked_revision: peer.report.as_ref().filter(|r| r.token == peer.token).map_or(0, |r| r.revision),
         // The latest mark that the receiver has reported, against which it checks its directory.
         remembered: peer.mark,
@@ -207,7 +216,8 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     // A newer report from this member has been recorded already.
     let is_late =
         peer.report.as_ref().is_some_and(|r| (r.boot, r.revision) > (greeting.mark.boot, greeting.revision));
-    // The sender is an earlier boot that is still running. It learns from the reply that it has been superseded (invariant 4).
+    // The sender is an earlier boot that is still running. It learns from the reply that it has been
+    // superseded (invariant 4).
     let is_superseded = peer.report.as_ref().is_some_and(|r| r.boot > greeting.mark.boot);
     let wants_reply = greeting.wants_reply || is_superseded;
     let mut has_restarted = false;
@@ -219,14 +229,14 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
         greet(ctx, from);
     }
     if has_restarted {
-        // This tells the member which partitions this node leads. It comes after `greet`, because the member drops all other
-        // messages until it has this node's reply (invariant 1).
+        // This tells the member which partitions this node leads. It comes after `greet`, because the member
+        // drops all other messages until it has this node's reply (invariant 1).
         replicas.on_member_restarted(ctx, from.id);
     }
 }
 
-/// Stops this node for good if the greeting shows that it was retired, that its release is too old for the ring, or that its
-/// directory lacks a batch which the sender remembers. Returns whether it has stopped.
+/// Stops this node for good if the greeting shows that it was retired, that its release is too old for the
+/// ring, or that its directory lacks a batch which the sender remembers. Returns whether it has stopped.
 fn halt_if_required(ctx: &mut Context, from: NodeRef, greeting: &Greeting, is_reply: bool) -> bool {
     if greeting.retired.contains(&ctx.me.id) {
         ctx.peers.retired.insert(ctx.me.id);
@@ -254,7 +264,8 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     let Greeting { info, version, feature_level_max, mark, willingness, revision, .. } = greeting;
     let from = info.node;
     if ctx.peers.report(from.id).is_none_or(|r| r.token != mark.token) {
-        // This is the first report of the member's boot, and the failure detector counts it as an answer to this node.
+        // This is the first report of the member's boot, and the failure detector counts it as an answer to
+        // this node.
         ctx.members.record_answer(ctx.now, from.id);
     }
     // The sender's own entry, which has its present address, is merged into the member table like gossip.
@@ -281,7 +292,8 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     if is_new_boot && before.is_some() {
         // A member that has restarted is kept from leading for a while.
         ctx.record_restart(from);
-        // The restart may have been too quick for the failure detector, but the member no longer leads anything.
+        // The restart may have been too quick for the failure detector, but the member no longer leads
+        // anything.
         replicas.on_node_lost(ctx, from.id);
     }
     let willingness_before = before.map_or(Willingness::Willing, |b| b.willingness);
@@ -291,19 +303,21 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     is_new_boot
 }
 
-/// Whether the peer has kept running while this node was down: its boot in `mark` is the one that this node knew before its
-/// last shutdown. Such a peer knows a leader or elects one, so this node waits longer before it starts an election.
+/// Whether the peer has kept running while this node was down: its boot in `mark` is the one that this node
+/// knew before its last shutdown. Such a peer knows a leader or elects one, so this node waits longer before
+/// it starts an election.
 fn has_run_since_before_this_boot(peer: &PeerState, mark: BootMark) -> bool {
     match &peer.report {
         // The first report has settled the question, and its answer holds until the peer restarts.
         Some(known) => known.has_kept_running && known.boot == mark.boot,
-        // This is the first report since this node started, so `peer.mark` is still the one that it has read from its disk.
+        // This is the first report since this node started, so `peer.mark` is still the one that it has read
+        // from its disk.
         None => peer.mark.is_some_and(|stored| stored.boot == mark.boot),
     }
 }
 
-/// Adopts a feature level that every member supports. `barrier` holds back all messages and replies until this node's state is
-/// synced (invariant 3).
+/// Adopts a feature level that every member supports. `barrier` holds back all messages and replies until
+/// this node's state is synced (invariant 3).
 pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     if !ctx.peers.feature_level.includes(level) {
         ctx.set_feature_level(level);
@@ -324,8 +338,8 @@ pub(crate) fn end_hold(ctx: &mut Context) {
     }
     ctx.phase = Phase::Member;
     ctx.refresh_placement();
-    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it waits to hear from a
-    // peer, so resetting it gives the leaders the same time as after a restart.
+    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it
+    // waits to hear from a peer, so resetting it gives the leaders the same time as after a restart.
     for peer in ctx.peers.states.values_mut() {
         if peer.verified_at.is_some() {
             peer.verified_at = Some(ctx.now);
@@ -343,8 +357,9 @@ pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
     ctx.peers.revision += 1;
     ctx.barrier();
     ctx.members.retire(ctx.now, id);
-    // Leaders normally review their partitions' members when the placement changes. A node that is down may have left the
-    // placement already, yet still be a member of partitions that found no replacement. So the review is forced here.
+    // Leaders normally review their partitions' members when the placement changes. A node that is down may
+    // have left the placement already, yet still be a member of partitions that found no replacement. So the
+    // review is forced here.
     ctx.recheck_placement();
     let is_news = ctx.process.prove_dead(id);
     if is_news {

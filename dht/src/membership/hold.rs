@@ -41,10 +41,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The progress of a hold.
 #[derive(Debug)]
 struct Wait {
-    /// The members of which a majority has to answer. `Wait::begin` chooses them, and they may be live or down. A live member
-    /// has to answer even if it is no voter.
+    /// The members of which a majority has to answer. `Wait::begin` chooses them, and they may be live or
+    /// down. A live member has to answer even if it is no voter.
     voters: Vec<NodeRef>,
-    /// The end of the *round*, a fixed wait from the start of the hold. Until then, a member that seems dead may still answer.
+    /// The end of the *round*, a fixed wait from the start of the hold. Until then, a member that seems dead
+    /// may still answer.
     round_end: Time,
     next_check: Time,
     /// The members without a greeting that the last `Event::Held` has named to the operator.
@@ -57,7 +58,8 @@ pub(crate) struct Hold {
     wait: Option<Wait>,
 }
 
-/// Whether a held node handles this message from its ring. It takes part in membership and routing, but not in replication.
+/// Whether a held node handles this message from its ring. It takes part in membership and routing, but not
+/// in replication.
 pub(crate) fn admits(message: &Message) -> bool {
     matches!(
         message,
@@ -70,8 +72,8 @@ pub(crate) fn admits(message: &Message) -> bool {
     )
 }
 
-/// Stops a held node on the news that a member does not support [`Level::OLDEST`], unless that member was removed (*retired*).
-/// A node that is not held ignores the news, because its ring is at that level already.
+/// Stops a held node on the news that a member does not support [`Level::OLDEST`], unless that member was
+/// removed (*retired*). A node that is not held ignores the news, because its ring is at that level already.
 pub(crate) fn on_old_member(ctx: &mut Context, member: NodeRef) {
     if ctx.phase == Phase::Held && !ctx.peers.retired.contains(&member.id) {
         ctx.halt(Event::MemberTooOld(member));
@@ -86,7 +88,8 @@ impl Hold {
         Some(self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
     }
 
-    /// Ends the hold if enough members support the level, stops this node if one does not, and otherwise reports whom it waits for.
+    /// Ends the hold if enough members support the level, stops this node if one does not, and otherwise
+    /// reports whom it waits for.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         if ctx.phase != Phase::Held {
             self.wait = None;
@@ -97,7 +100,8 @@ impl Hold {
             return;
         }
         wait.next_check = ctx.now + CHECK_INTERVAL;
-        // A member that is too old cannot connect to this node, but another one may have relayed its greeting.
+        // A member that is too old cannot connect to this node, but another one may have relayed its
+        // greeting.
         let is_old = |node: &NodeRef| {
             ctx.peers.report(node.id).is_some_and(|report| !report.feature_level_max.includes(Level::OLDEST))
         };
@@ -107,16 +111,16 @@ impl Hold {
         }
         wait.voters.retain(|node| !has_gone(ctx, *node));
         // A member has answered once this node has a `report`, the state from its greeting.
-        // An answer through a relay does not count. That member may lack the ring's token, and all others would refuse it
-        // at level 7.
+        // An answer through a relay does not count. That member may lack the ring's token, and all others
+        // would refuse it at level 7.
         let may_lack_token = |node: &NodeRef| ctx.members.relay_to(node.id).is_some();
         let is_silent = |node: &NodeRef| {
             node.id != ctx.me.id && (ctx.peers.report(node.id).is_none() || may_lack_token(node))
         };
         let silent_voters: Vec<NodeRef> = wait.counted_voters(ctx).filter(is_silent).collect();
         let has_majority = 2 * silent_voters.len() < wait.counted_voters(ctx).count();
-        // Invariant 2. Every live member must have answered. If some voters are down, a majority is enough, but only after they
-        // have had one round to answer.
+        // Invariant 2. Every live member must have answered. If some voters are down, a majority is enough,
+        // but only after they have had one round to answer.
         let is_round_over = ctx.now >= wait.round_end;
         let have_enough_answered = silent_voters.is_empty() || (has_majority && is_round_over);
         if !live.iter().any(is_silent) && have_enough_answered {
@@ -125,7 +129,8 @@ impl Hold {
         let silent_non_voters =
             live.into_iter().filter(|node| is_silent(node) && !silent_voters.contains(node));
         let awaited: Vec<NodeRef> = silent_voters.iter().copied().chain(silent_non_voters).collect();
-        // The first event for the operator goes out at once. Later ones wait for the end of the round, and need a changed list.
+        // The first event for the operator goes out at once. Later ones wait for the end of the round, and
+        // need a changed list.
         if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && is_round_over) {
             wait.reported = Some(awaited.clone());
             ctx.emit(Event::Held { level: ctx.peers.feature_level, silent: awaited });
@@ -136,14 +141,15 @@ impl Hold {
 impl Wait {
     /// Has this node greet the members, and chooses the voters.
     fn begin(ctx: &mut Context) -> Wait {
-        // The revision counts the changes of this node's state. In a large ring, only a new one makes this node greet every
-        // member.
+        // The revision counts the changes of this node's state. In a large ring, only a new one makes this
+        // node greet every member.
         ctx.peers.revision += 1;
-        // A *durable* member has a data directory. It is *absent* while it is declared dead, and may return at any time.
+        // A *durable* member has a data directory. It is *absent* while it is declared dead, and may return
+        // at any time.
         let others = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
         let mut voters: Vec<NodeRef> = others.filter(|node| node.id != ctx.me.id).chain([ctx.me]).collect();
-        // If there are durable members, only they count. The others have no disk, so they are gone if the whole ring has
-        // stopped, although the stored member table still names them.
+        // If there are durable members, only they count. The others have no disk, so they are gone if the
+        // whole ring has stopped, although the stored member table still names them.
         if voters.iter().any(|node| node.id.is_durable()) {
             voters.retain(|node| node.id.is_durable());
         }
@@ -151,8 +157,8 @@ impl Wait {
         Wait { voters, round_end, next_check: ctx.now, reported: None }
     }
 
-    /// The voters whose removal no operator has requested. Leaving the others out lets a ring that has lost its majority end
-    /// the hold, so that the operator can go on to recover it from the survivors.
+    /// The voters whose removal no operator has requested. Leaving the others out lets a ring that has lost
+    /// its majority end the hold, so that the operator can go on to recover it from the survivors.
     fn counted_voters(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
         self.voters.iter().copied().filter(|node| !ctx.peers.pending_removals.contains_key(&node.id))
     }
@@ -164,14 +170,15 @@ fn has_gone(ctx: &Context, node: NodeRef) -> bool {
         || ctx.members.get(node.id).is_some_and(|m| m.info.state == MemberState::Left)
 }
 
-/// Raises the ring's feature level (invariant 4), ends the hold, and moves an old ring to today's default rule for placing replicas.
+/// Raises the ring's feature level (invariant 4), ends the hold, and moves an old ring to today's default
+/// rule for placing replicas.
 fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
     greetings::raise_feature_level(ctx, Level::L6);
     greetings::end_hold(ctx);
-    // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from level 5 on, so below it
-    // no choice is overwritten. The rule is changed only if the ring has no more nodes than copies: every node then holds every
-    // partition, so no data moves.
+    // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from
+    // level 5 on, so below it no choice is overwritten. The rule is changed only if the ring has no more
+    // nodes than copies: every node then holds every partition, so no data moves.
     if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
         ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
     }

@@ -73,7 +73,8 @@ pub(crate) struct JoinTerms {
     pub(crate) feature_level: Level,
     /// The founders' settings, such as their zones.
     pub(crate) founder_profiles: Vec<(NodeId, Profile)>,
-    /// The *layout* with which the ring was created: the number of copies of each partition, and the rule that places them.
+    /// The *layout* with which the ring was created: the number of copies of each partition, and the rule
+    /// that places them.
     pub(crate) founding_layout: Layout,
     /// The versions of the ring's keys start after this one.
     pub(crate) first_version: paxos::Index,
@@ -106,12 +107,13 @@ pub(crate) struct Joining {
     foreign: Option<ForeignRing>,
     /// Other rings that were noticed without a rejoin probe (`other_rings`).
     sightings: Sightings,
-    /// The refusals of this node's join requests that were reported to the operator, so that each is reported once.
+    /// The refusals of this node's join requests that were reported to the operator, so that each is reported
+    /// once.
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
     /// The last node that was reported as refused for its old release.
     last_old_joiner: Option<NodeId>,
-    /// Set if the last rebootstrap was skipped, because it would have failed clients' pending operations. `admission` then admits
-    /// the next node to the present ring, instead of scheduling another rebootstrap.
+    /// Set if the last rebootstrap was skipped, because it would have failed clients' pending operations.
+    /// `admission` then admits the next node to the present ring, instead of scheduling another rebootstrap.
     keeps_ring: bool,
     /// What each join address has answered.
     seed_states: SeedStates,
@@ -136,8 +138,9 @@ fn probation_period(ctx: &Context) -> Duration {
 
 /// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
 pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
-    // `members.iter()` yields the other members. An admitted node confirms its join by raising its *incarnation*, the version of
-    // its gossiped entry, above 1. One that never did, and is silent, has joined another ring and does not count.
+    // `members.iter()` yields the other members. An admitted node confirms its join by raising
+    // its *incarnation*, the version of its gossiped entry, above 1. One that never did, and is silent, has
+    // joined another ring and does not count.
     let is_alone =
         || ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.member(m.info.node.id).is_live());
     // A log that has other founders as members and has decided an entry shows that one of them took part.
@@ -150,8 +153,8 @@ pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
 }
 
 impl Joining {
-    /// Starts to bootstrap or to join. `replication_factor` is the one that this node requires of a ring that it joins, if any.
-    /// `skip_probation` creates a ring at once, and is for tests and benchmarks.
+    /// Starts to bootstrap or to join. `replication_factor` is the one that this node requires of a ring that
+    /// it joins, if any. `skip_probation` creates a ring at once, and is for tests and benchmarks.
     pub(crate) fn start(
         &mut self,
         ctx: &mut Context,
@@ -160,8 +163,8 @@ impl Joining {
         skip_probation: bool,
         replication_factor: Option<u8>,
     ) {
-        // A node that has read its membership from its data directory is a member already (`Held` is one that does not serve
-        // yet). The first call sets `next_probe`, so a repeated call does nothing.
+        // A node that has read its membership from its data directory is a member already (`Held` is one that
+        // does not serve yet). The first call sets `next_probe`, so a repeated call does nothing.
         let is_recovered_member =
             matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none();
         if is_recovered_member {
@@ -191,7 +194,8 @@ impl Joining {
         self.probe_if_due(ctx, replicas);
     }
 
-    /// Starts a node that is a member already. It neither joins nor bootstraps, and only announces itself to the join addresses.
+    /// Starts a node that is a member already. It neither joins nor bootstraps, and only announces itself to
+    /// the join addresses.
     fn resume_membership(&mut self, ctx: &mut Context, seeds: Vec<SocketAddr>) {
         self.set_seeds(ctx, seeds);
         self.seeds.iter().for_each(|addr| greetings::greet_address(ctx, *addr));
@@ -204,7 +208,8 @@ impl Joining {
         self.probation_until = ctx.now + probation_period(ctx);
     }
 
-    /// Extends the probation by the length of a *stall*, in which this process did not run and so could receive no rejoin probe.
+    /// Extends the probation by the length of a *stall*, in which this process did not run and so could
+    /// receive no rejoin probe.
     pub(crate) fn on_stall(&mut self, ctx: &Context, stall: Duration) {
         if ctx.phase == Phase::Probation {
             self.probation_until = self.probation_until + stall;
@@ -240,8 +245,9 @@ impl Joining {
         // A node with a data directory stores its membership before it sends anything further.
         ctx.barrier();
         self.former_members = FormerMembers::default();
-        // After an upgrade, the ring's feature level may be below the one that this release takes for granted. The member
-        // is then held: it does not serve until `membership::hold` has found that the members support that level.
+        // After an upgrade, the ring's feature level may be below the one that this release takes for
+        // granted. The member is then held: it does not serve until `membership::hold` has found that the
+        // members support that level.
         ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
@@ -251,8 +257,9 @@ impl Joining {
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
     fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        // The nodes that have asked to join become co-founders. The `others` get a rejoin probe instead: they have stopped asking,
-        // or have a ring of their own and a lower id. The ids keep two nodes from each taking the other as a co-founder.
+        // The nodes that have asked to join become co-founders. The `others` get a rejoin probe instead: they
+        // have stopped asking, or have a ring of their own and a lower id. The ids keep two nodes from each
+        // taking the other as a co-founder.
         let (co_founders, others) = self.bootstrap.take_pending_joins(ctx);
         if !co_founders.is_empty() {
             // This replaces the ring that this node had alone during its probation.
@@ -285,7 +292,8 @@ impl Joining {
         }
     }
 
-    /// Bootstraps again if so many members have died that the ring cannot go on, and it had no data. Returns whether it did.
+    /// Bootstraps again if so many members have died that the ring cannot go on, and it had no data. Returns
+    /// whether it did.
     pub(crate) fn rebootstrap_if_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
         let is_lost = self.bootstrap.should_rebootstrap(ctx, replicas);
         if is_lost {
@@ -353,10 +361,11 @@ impl Joining {
         true
     }
 
-    /// Handles an admission to a ring of which this process was a founder. If it is still in that ring, there is nothing to do.
+    /// Handles an admission to a ring of which this process was a founder. If it is still in that ring, there
+    /// is nothing to do.
     ///
-    /// If it has abandoned the ring, it has forgotten its Paxos promises there, and must not vote there under its old id. To
-    /// return, it halts, and the server restarts it with a new id.
+    /// If it has abandoned the ring, it has forgotten its Paxos promises there, and must not vote there under
+    /// its old id. To return, it halts, and the server restarts it with a new id.
     fn on_accepted_as_former_founder(
         &self,
         ctx: &mut Context,
@@ -372,7 +381,8 @@ impl Joining {
         }
     }
 
-    /// Adopts the settings and the member table of the ring that has admitted this node, and becomes a member.
+    /// Adopts the settings and the member table of the ring that has admitted this node, and becomes a
+    /// member.
     fn enter_granted_ring(
         &mut self,
         ctx: &mut Context,
@@ -383,7 +393,8 @@ impl Joining {
     ) {
         let JoinTerms { feature_level, founder_profiles, founding_layout, first_version } = terms;
         let JoinGrant { info, position, members, founders } = grant;
-        // This node's position on the hash ring comes from a peer, and may be out of range. Splitting and rejoining it clamps it.
+        // This node's position on the hash ring comes from a peer, and may be out of range. Splitting and
+        // rejoining it clamps it.
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
         ctx.set_feature_level(feature_level);
@@ -402,12 +413,14 @@ impl Joining {
         });
         ctx.members.merge(now, members);
         self.learned_seeds.clear();
-        // Other rings may still accept the same request. It is no longer pending, so this node will not switch to them for it.
+        // Other rings may still accept the same request. It is no longer pending, so this node will not
+        // switch to them for it.
         self.join_pending_until = now;
-        // Remembering the rings that this one has replaced lets `on_join_accepted` ignore a late grant from one of them.
+        // Remembering the rings that this one has replaced lets `on_join_accepted` ignore a late grant from
+        // one of them.
         self.bootstrap.add_replaced(&info.replaced);
-        // `is_founder` marks only the node that has created the ring. If that node has made this one a co-founder, `enter_ring`
-        // creates its initial replicas.
+        // `is_founder` marks only the node that has created the ring. If that node has made this one a
+        // co-founder, `enter_ring` creates its initial replicas.
         let is_founder = false;
         self.become_member(ctx, is_founder);
         self.bootstrap.enter_ring(ctx, replicas, founders, founder_profiles);
@@ -419,7 +432,8 @@ impl Joining {
         match ctx.phase {
             Phase::Probation => may_switch(),
             Phase::Member => {
-                // A serving node only switches to a ring that it has just asked to join, or that has replaced its own.
+                // A serving node only switches to a ring that it has just asked to join, or that has replaced
+                // its own.
                 let has_asked = self.join_pending_until > ctx.now;
                 (has_asked && may_switch()) || Bootstrap::is_replaced(ctx, replicas, other)
             }
@@ -434,12 +448,14 @@ impl Joining {
         if refusal == JoinRefusal::NotReady && self.former_members.contains(from) {
             return self.on_former_member_absent(ctx, from.addr);
         }
-        // The sender is leaving a ring that may still have data, so this node must not start a second one yet.
+        // The sender is leaving a ring that may still have data, so this node must not start a second one
+        // yet.
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         }
-        // A node that has a ring of its own asks only in case there is a better one. So `NotReady`, which says that the sender
-        // has no ring to offer, is no news for the operator. Once this node serves, neither is `FormerRing`.
+        // A node that has a ring of its own asks only in case there is a better one. So `NotReady`, which
+        // says that the sender has no ring to offer, is no news for the operator. Once this node serves,
+        // neither is `FormerRing`.
         let should_report = match ctx.phase {
             Phase::Joining => true,
             Phase::Probation => refusal != JoinRefusal::NotReady,
@@ -459,8 +475,8 @@ impl Joining {
         ctx.send(NodeRef { id: NodeId::ANY, addr }, Message::Join { info, replication_factor, has_ring });
     }
 
-    /// Runs a rebootstrap that is due, and sends due probes and join requests. Returns whether a rebootstrap has replaced this
-    /// node's ring. `is_idle` means that no client operation is pending.
+    /// Runs a rebootstrap that is due, and sends due probes and join requests. Returns whether a rebootstrap
+    /// has replaced this node's ring. `is_idle` means that no client operation is pending.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -472,7 +488,8 @@ impl Joining {
         has_new_ring
     }
 
-    /// Runs the scheduled rebootstrap, with the nodes that wait to join as co-founders. Returns whether it did.
+    /// Runs the scheduled rebootstrap, with the nodes that wait to join as co-founders. Returns whether it
+    /// did.
     fn rebootstrap_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas, is_idle: bool) -> bool {
         let is_due = self.bootstrap.take_rebootstrap_due(ctx.now);
         // A write may have been acknowledged since the rebootstrap was scheduled.
@@ -480,8 +497,8 @@ impl Joining {
             return false;
         }
         let (co_founders, _) = self.bootstrap.take_pending_joins(ctx);
-        // A new ring would fail the pending operations. So a busy node keeps its ring, and admits the next node that asks again
-        // (invariant 4).
+        // A new ring would fail the pending operations. So a busy node keeps its ring, and admits the next
+        // node that asks again (invariant 4).
         self.keeps_ring = !is_idle;
         if self.keeps_ring || co_founders.is_empty() {
             return false;
@@ -490,8 +507,8 @@ impl Joining {
         true
     }
 
-    /// Runs the periodic round: a node that is not a member yet asks its join addresses or ends its probation, and a member sends
-    /// rejoin probes.
+    /// Runs the periodic round: a node that is not a member yet asks its join addresses or ends its
+    /// probation, and a member sends rejoin probes.
     fn probe_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let now = ctx.now;
         if self.next_probe.is_none_or(|t| t > now) {

@@ -64,7 +64,8 @@ pub(crate) struct Leaving {
 }
 
 impl Leaving {
-    /// Handles a request to leave. The reply comes when the node has left, or when the handover is stuck or takes too long.
+    /// Handles a request to leave. The reply comes when the node has left, or when the handover is stuck or
+    /// takes too long.
     pub(crate) fn begin(&mut self, ctx: &mut Context, id: RequestId) {
         self.start(ctx);
         if ctx.phase == Phase::Left {
@@ -87,8 +88,8 @@ impl Leaving {
                 ctx.refresh_placement();
             }
             Phase::Leaving => self.since = ctx.now,
-            // Such a node takes part in no partition, so it hands nothing over. A `Held` node runs a release for which its
-            // ring is too old, and waits for the ring's upgrade.
+            // Such a node takes part in no partition, so it hands nothing over. A `Held` node runs a release
+            // for which its ring is too old, and waits for the ring's upgrade.
             Phase::Idle | Phase::Joining | Phase::Held | Phase::Left => ctx.phase = Phase::Left,
         }
     }
@@ -108,8 +109,9 @@ impl Leaving {
         self.given_up_at.get_or_insert(ctx.now);
     }
 
-    /// Whether this leaving node lets new nodes join. It does only if the ring goes on, which means that some member stays. All
-    /// members may have been asked to leave together, so it first waits `LeaveNotice` for the gossip about their leaves.
+    /// Whether this leaving node lets new nodes join. It does only if the ring goes on, which means that some
+    /// member stays. All members may have been asked to leave together, so it first waits `LeaveNotice` for
+    /// the gossip about their leaves.
     pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
             && ctx.now.since(self.since) >= ctx.timeout(Timing::LeaveNotice)
@@ -150,7 +152,8 @@ impl Leaving {
         }
     }
 
-    /// Notes the progress of a handover that is not complete, and fails the requests if it is stuck or takes long.
+    /// Notes the progress of a handover that is not complete, and fails the requests if it is stuck or takes
+    /// long.
     fn check_handover(&mut self, ctx: &mut Context, replicas: &Replicas) {
         self.drained_at = None;
         let replicas_left = Some(replicas.iter().count());
@@ -173,11 +176,12 @@ impl Leaving {
 
     /// Leaves the ring, whatever is left to hand over. `DhtNode::handle_timeout` then drops the replicas.
     pub(crate) fn leave_now(&mut self, ctx: &mut Context, replicas: &Replicas) {
-        // A replica of a partition that has already dropped this node from its members is not needed any more.
+        // A replica of a partition that has already dropped this node from its members is not needed any
+        // more.
         self.is_unfinished =
             has_more_to_hand_over(ctx, replicas) && replicas.iter().any(|p| p.log.is_member(&ctx.process));
-        // Invariant 3: a durable node must not restart as a member. The barrier holds the announcement back until this flag is
-        // on disk.
+        // Invariant 3: a durable node must not restart as a member. The barrier holds the announcement back
+        // until this flag is on disk.
         ctx.boots.has_left = true;
         ctx.barrier();
         self.announce_leave(ctx);
@@ -187,8 +191,8 @@ impl Leaving {
         }
     }
 
-    /// Whether the handover is stuck for lack of nodes that take replicas: none has moved for an operation's deadline, and some
-    /// other member gossips that it refuses replicas or is impaired.
+    /// Whether the handover is stuck for lack of nodes that take replicas: none has moved for an operation's
+    /// deadline, and some other member gossips that it refuses replicas or is impaired.
     fn has_no_takers(&self, ctx: &Context, replicas: &Replicas) -> bool {
         let is_refusing = |h: &Health| h.replicas_refused > 0 || h.impairment.is_some();
         let others = ctx.live_members().filter(|m| m.node.id != ctx.me.id);
@@ -208,7 +212,8 @@ impl Leaving {
         }
     }
 
-    /// A leaving node polls every `CHECK_INTERVAL`, except that a drained one first sleeps until `LeaveLinger` is over.
+    /// A leaving node polls every `CHECK_INTERVAL`, except that a drained one first sleeps until
+    /// `LeaveLinger` is over.
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         if ctx.phase != Phase::Leaving {
             return None;
@@ -218,23 +223,25 @@ impl Leaving {
     }
 }
 
-/// Whether this node has replicas, and must not simply drop them. It may drop them if no member stays that could take them,
-/// unless it is *durable* (has a data directory) and the ring has data.
+/// Whether this node has replicas, and must not simply drop them. It may drop them if no member stays that
+/// could take them, unless it is *durable* (has a data directory) and the ring has data.
 fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
-    // A member that the failure detector has declared dead may only be cut off. It counts unless there is a proof of its death.
+    // A member that the failure detector has declared dead may only be cut off. It counts unless there is a
+    // proof of its death.
     let stays = |m: &Member| match m.info.state {
         MemberState::Alive => true,
         MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
         MemberState::Leaving | MemberState::Left => false,
     };
-    // A ring of durable nodes can be restarted after its last process has ended, so even its last node must keep the data.
+    // A ring of durable nodes can be restarted after its last process has ended, so even its last node must
+    // keep the data.
     let keeps_data = ctx.me.id.is_durable() && ctx.members.has_data();
     !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays))
 }
 
-/// Handles the command to dissolve this node's ring in favour of `other`, a ring with data that is in contact. Without a
-/// `named` ring it is a dry run, whose report gives the operator the ID to name. `keys` is the sum of all members' key counts,
-/// so it counts every copy. Returns whether the ring was dissolved.
+/// Handles the command to dissolve this node's ring in favour of `other`, a ring with data that is in
+/// contact. Without a `named` ring it is a dry run, whose report gives the operator the ID to name. `keys` is
+/// the sum of all members' key counts, so it counts every copy. Returns whether the ring was dissolved.
 pub(crate) fn on_dissolve_request(
     ctx: &mut Context,
     id: RequestId,
@@ -263,8 +270,8 @@ pub(crate) fn on_dissolve_request(
     is_dissolved
 }
 
-/// Stops this node as a member of `ring`, and tells all known members to do the same. `at` is an address in the
-/// ring `other`, which remains.
+/// Stops this node as a member of `ring`, and tells all known members to do the same. `at` is an address in
+/// the ring `other`, which remains.
 pub(crate) fn dissolve_ring(ctx: &mut Context, ring: RingId, other: RingId, at: SocketAddr) {
     let me = ctx.me.id;
     let infos = ctx.members.in_ring().chain(ctx.members.dead_infos());

@@ -7,8 +7,9 @@ use crate::context::Context;
 use ring::members::MemberInfo;
 use ring::{HashRing, NodeId, NodeRef, Position, choose_balanced_position};
 
-/// The position of `new` among `holders`. `joining` describes the nodes that are not in the member table yet, so that their zones
-/// are known. `jitter` is a random number, which picks one of several equally good positions.
+/// The position of `new` among `holders`. `joining` describes the nodes that are not in the member table yet,
+/// so that their zones are known. `jitter` is a random number, which picks one of several equally good
+/// positions.
 pub(super) fn choose(
     ctx: &Context,
     holders: &HashRing,
@@ -16,8 +17,8 @@ pub(super) fn choose(
     new: NodeRef,
     jitter: u64,
 ) -> Position {
-    // A node without a data directory gets a new id when it restarts. It takes the place of its former process, which has the same
-    // address, so no other node's replicas move.
+    // A node without a data directory gets a new id when it restarts. It takes the place of its former
+    // process, which has the same address, so no other node's replicas move.
     let is_former = |n: &NodeRef| n.addr == new.addr && !n.id.is_durable();
     if let Some((position, _)) = holders.iter().find(|(_, n)| is_former(n)) {
         return holders.free_position(ctx.partitions.space(), position);

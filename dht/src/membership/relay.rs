@@ -37,7 +37,8 @@ pub(crate) fn route(ctx: &Context, effect: Effect) -> Effect {
     }
 }
 
-/// Acts as the relay: passes on to `to` the messages that `origin` has written, and that have arrived from `from`.
+/// Acts as the relay: passes on to `to` the messages that `origin` has written, and that have arrived from
+/// `from`.
 pub(crate) fn forward(
     ctx: &mut Context,
     from: NodeRef,

@@ -96,14 +96,14 @@ impl Routing {
     /// Starts a new instance of Chord at this position, in place of any earlier one.
     fn begin(&mut self, ctx: &mut Context, position: Position, start: Start) {
         self.fail_lookups(ctx);
-        // Chord gets many tries, because it would otherwise drop live nodes under heavy packet loss. It learns of real deaths
-        // from the failure detector (`on_node_lost`).
+        // Chord gets many tries, because it would otherwise drop live nodes under heavy packet loss. It
+        // learns of real deaths from the failure detector (`on_node_lost`).
         let config =
             ChordConfig { successors: ctx.config.successors, tries_max: TRIES_MAX, ..ChordConfig::default() };
         let me = Peer { node: ctx.me, position };
         let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
-        // A member that was just admitted may not know that yet, and is of no use as a host. Its incarnation, the version of
-        // its gossiped entry, is 1 until it first updates that entry itself.
+        // A member that was just admitted may not know that yet, and is of no use as a host. Its incarnation,
+        // the version of its gossiped entry, is 1 until it first updates that entry itself.
         let is_confirmed = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
         let confirmed = ctx.members.iter().filter(is_confirmed).take(HOSTS_MAX);
         match start {

@@ -49,8 +49,8 @@ use survey::Survey;
 
 /// Each check visits all replicas, and the handover needs the CPU.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
-/// How long a node goes on with its handover if no partition needs it. Such a stop should take at most ten seconds, and the
-/// process needs the rest for its clients and its last messages.
+/// How long a node goes on with its handover if no partition needs it. Such a stop should take at most ten
+/// seconds, and the process needs the rest for its clients and its last messages.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// The state of a graceful stop.
@@ -60,7 +60,8 @@ pub(crate) struct Stopping {
     requests: Vec<RequestId>,
     signal_at: Time,
     survey: Survey,
-    /// Since when no partition has needed this durable node, and it has led none that another member could lead.
+    /// Since when no partition has needed this durable node, and it has led none that another member could
+    /// lead.
     drained_at: Option<Time>,
     /// Why a memory-only node has given up its handover.
     gave_up: Option<StopReason>,
@@ -81,8 +82,8 @@ impl Stopping {
             return ctx.reply(id, Reply::Stopped(StopReport::default()));
         }
         if ctx.me.id.is_durable() && !ctx.peers.is_stopping {
-            // `revision` counts the changes to what this node announces. Raising it makes the node tell every member of the
-            // stop.
+            // `revision` counts the changes to what this node announces. Raising it makes the node tell every
+            // member of the stop.
             ctx.peers.is_stopping = true;
             ctx.peers.revision += 1;
             ctx.recheck_placement();
@@ -94,8 +95,9 @@ impl Stopping {
         self.next_check = Some(ctx.now);
     }
 
-    /// Passes a member's answer to the survey. The survey has no messages of its own, and uses those of the *freshness check*,
-    /// which measures how far replicas lag. Of `votes_ends`, it needs only the partitions: the member has replicas of those.
+    /// Passes a member's answer to the survey. The survey has no messages of its own, and uses those of
+    /// the *freshness check*, which measures how far replicas lag. Of `votes_ends`, it needs only the
+    /// partitions: the member has replicas of those.
     pub(crate) fn on_check_reply(
         &mut self,
         from: NodeId,
@@ -115,8 +117,8 @@ impl Stopping {
         leaving: &mut Leaving,
         is_idle: bool,
     ) {
-        // A check that is not due yet still runs if the node has just left the ring. It drops its replicas after this call, and
-        // the report has to count them.
+        // A check that is not due yet still runs if the node has just left the ring. It drops its replicas
+        // after this call, and the report has to count them.
         if self.next_check.is_none_or(|at| at > ctx.now) && ctx.phase != Phase::Left {
             return;
         }
@@ -145,10 +147,11 @@ impl Stopping {
         }
     }
 
-    /// Has a durable node write its state, so that the next start has less to catch up on. Returns whether it need wait no longer.
+    /// Has a durable node write its state, so that the next start has less to catch up on. Returns whether it
+    /// need wait no longer.
     ///
-    /// The checks go on meanwhile. A reply that merely waited for the sync would hang if the disk stalled now, and could end the
-    /// process much later, when a partition needs this node again.
+    /// The checks go on meanwhile. A reply that merely waited for the sync would hang if the disk stalled
+    /// now, and could end the process much later, when a partition needs this node again.
     fn save_state(&mut self, ctx: &mut Context) -> bool {
         // A node that has left has closed its journal.
         if ctx.phase == Phase::Left || ctx.is_disk_stalled() {
@@ -166,9 +169,9 @@ impl Stopping {
         is_synced || is_idle
     }
 
-    /// Makes a memory-only node give up its handover when that is due. `Leaving::give_up` lets the clients' pending writes
-    /// finish before the node leaves, and `leave_now` does not. Returns the reason for the report once the node has left.
-    /// `must_stay` means that a partition needs it.
+    /// Makes a memory-only node give up its handover when that is due. `Leaving::give_up` lets the clients'
+    /// pending writes finish before the node leaves, and `leave_now` does not. Returns the reason for the
+    /// report once the node has left. `must_stay` means that a partition needs it.
     fn check_memory_only(
         &mut self,
         ctx: &mut Context,
@@ -178,7 +181,8 @@ impl Stopping {
         leaving: &mut Leaving,
     ) -> Option<StopReason> {
         let elapsed = ctx.now.since(self.signal_at);
-        // From this time after the signal, shortly before `stop_timeout`, even needed nodes give up in turn (invariant 4).
+        // From this time after the signal, shortly before `stop_timeout`, even needed nodes give up in turn
+        // (invariant 4).
         let turns_begin = turns::start_after_signal(ctx);
         if ctx.phase == Phase::Left {
             // `Leaving` has completed the leave since the last check.
@@ -186,14 +190,15 @@ impl Stopping {
             self.gave_up = Some(StopReason::Interrupted);
             leaving.leave_now(ctx, replicas);
         } else if replicas.iter().any(|p| outlook.awaits_salvage(ctx, p)) {
-            // A partition has lost its quorum for good, and its data would end with the stopping nodes. So this node waits for
-            // an operator's forced recovery (a *salvage*), which makes it the only member. The handover then continues.
+            // A partition has lost its quorum for good, and its data would end with the stopping nodes. So
+            // this node waits for an operator's forced recovery (a *salvage*), which makes it the only
+            // member. The handover then continues.
         } else if must_stay {
-            // A needed node gives up only if it is late or stuck, and only when no other stopping member goes first and each
-            // partition keeps a quorum (`is_own_turn`).
+            // A needed node gives up only if it is late or stuck, and only when no other stopping member goes
+            // first and each partition keeps a quorum (`is_own_turn`).
             let is_late = elapsed >= turns_begin;
-            // No other node has room for the replicas. Waiting would only risk that the process is killed before it announces
-            // its end, after which no partition could drop this node.
+            // No other node has room for the replicas. Waiting would only risk that the process is killed
+            // before it announces its end, after which no partition could drop this node.
             let is_stuck = elapsed >= PATIENCE && outlook.lacks_only_room(ctx, &self.survey, replicas);
             if (is_late || is_stuck) && turns::is_own_turn(ctx, replicas, outlook) {
                 let reason = if is_late { StopReason::TimedOut } else { StopReason::NotNeeded };
@@ -201,8 +206,8 @@ impl Stopping {
                 leaving.give_up(ctx);
             }
         } else if elapsed >= PATIENCE.min(turns_begin) || !outlook.has_relief() {
-            // No partition needs this node. It has tried for long enough, or too few nodes stay to take over its replicas, as
-            // when the whole ring stops.
+            // No partition needs this node. It has tried for long enough, or too few nodes stay to take over
+            // its replicas, as when the whole ring stops.
             self.gave_up.get_or_insert(outlook.reason_to_go());
             leaving.give_up(ctx);
         }
@@ -229,8 +234,8 @@ impl Stopping {
             ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
             ctx.refresh_placement();
         }
-        // A stopping node does not count as voting `Reliably`, so such a quorum consists of others, which can take over the
-        // lead.
+        // A stopping node does not count as voting `Reliably`, so such a quorum consists of others, which can
+        // take over the lead.
         let has_successor = |p: &Partition| ctx.has_quorum(&p.log, Vote::Reliably);
         if must_stay || replicas.iter().any(|p| p.log.is_leader() && has_successor(p)) {
             self.drained_at = None;
@@ -240,9 +245,9 @@ impl Stopping {
         let elapsed = ctx.now.since(self.signal_at);
         let has_lingered =
             self.drained_at.is_some_and(|at| ctx.now.since(at) >= ctx.timeout(Timing::StopLinger));
-        // With nothing left to hand over, the node stays for `StopLinger`, to answer the operations that are on their way to
-        // it. It also waits until the members know of its stop and its clients' writes have ended, but only until
-        // `operation_deadline` after the signal.
+        // With nothing left to hand over, the node stays for `StopLinger`, to answer the operations that are
+        // on their way to it. It also waits until the members know of its stop and its clients' writes have
+        // ended, but only until `operation_deadline` after the signal.
         let has_nothing_to_await = || is_announced(ctx) && (is_idle || has_lost_all_quorums(ctx, replicas));
         let is_done = has_lingered && (elapsed >= ctx.config.operation_deadline || has_nothing_to_await());
         let is_out_of_patience = !must_stay && elapsed >= PATIENCE;
@@ -262,8 +267,8 @@ impl Stopping {
     }
 }
 
-/// Whether every member that answers has acknowledged this node's latest announcement, and so knows of this stop. One that did
-/// not would wait for this node during its own stop.
+/// Whether every member that answers has acknowledged this node's latest announcement, and so knows of this
+/// stop. One that did not would wait for this node during its own stop.
 fn is_announced(ctx: &Context) -> bool {
     let mut others = ctx.members.iter().map(|m| m.info.node.id);
     others.all(|id| ctx.peers.is_up_to_date(id) || !ctx.member(id).is_responsive())

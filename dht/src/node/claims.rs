@@ -14,8 +14,8 @@ use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The least time between two updates. It is shorter than the second between two reports of the load, because the readiness
-/// check and `kvnode status` wait for claims.
+/// The least time between two updates. It is shorter than the second between two reports of the load, because
+/// the readiness check and `kvnode status` wait for claims.
 const CLAIMS_INTERVAL: Duration = Duration::from_millis(200);
 
 impl DhtNode {
@@ -40,8 +40,8 @@ impl DhtNode {
         });
     }
 
-    /// The partitions that this node serves as leader. Those with the same members are grouped, so that each list is sent
-    /// once.
+    /// The partitions that this node serves as leader. Those with the same members are grouped, so that each
+    /// list is sent once.
     fn claims(&self) -> Claims {
         let mut led: BTreeMap<Vec<NodeId>, Vec<PartitionId>> = BTreeMap::new();
         for p in self.replicas.iter().filter(|p| p.log.is_serving() && !p.is_stopped) {

@@ -47,7 +47,8 @@ struct LastClaim {
 /// The last claim of each partition, which bridges a change of its leader.
 #[derive(Debug, Default)]
 pub(super) struct ClaimHistory {
-    /// The ring (cluster) to which `last` belongs. The history starts again when this node enters another one.
+    /// The ring (cluster) to which `last` belongs. The history starts again when this node enters another
+    /// one.
     ring: Option<RingId>,
     /// Indexed by partition.
     last: Vec<LastClaim>,
@@ -64,19 +65,20 @@ impl ClaimHistory {
         }
         let has_all_claims = has_all_claims(ctx);
         for (last, members) in self.last.iter_mut().zip(claimed_members(ctx)) {
-            // A partition without a present claim normally keeps its last one. But while the claims of some member are missing,
-            // that member may lead the partition and may have changed its members. The last claim is then dropped, and `at`
-            // restarts, so the partition does not count as unclaimed (invariant 2).
+            // A partition without a present claim normally keeps its last one. But while the claims of some
+            // member are missing, that member may lead the partition and may have changed its members. The
+            // last claim is then dropped, and `at` restarts, so the partition does not count as unclaimed
+            // (invariant 2).
             if members.is_some() || !has_all_claims {
                 *last = LastClaim { members, at: ctx.running_time };
             }
         }
     }
 
-    /// Finds the absent members that no partition waits for any more. That can be known only while every partition has a recent
-    /// claim. An absent member that no claim names then loses the rest of its grace period, and so its place on the hash ring.
-    /// Once it is off the hash ring and no local replica names it either, it is marked as *replaced*, and the status no longer
-    /// counts it as down.
+    /// Finds the absent members that no partition waits for any more. That can be known only while every
+    /// partition has a recent claim. An absent member that no claim names then loses the rest of its grace
+    /// period, and so its place on the hash ring. Once it is off the hash ring and no local replica names it
+    /// either, it is marked as *replaced*, and the status no longer counts it as down.
     pub(super) fn mark_replaced(&self, ctx: &mut Context, replicas: &Replicas) {
         if ctx.members.absent().next().is_none() {
             return;
@@ -88,8 +90,8 @@ impl ClaimHistory {
         let claimed: BTreeSet<NodeId> =
             self.last.iter().filter_map(|last| last.members.as_deref()).flatten().copied().collect();
         if are_all_claimed {
-            // Without this, a node that restarts with an old member table would begin a new grace period for a member that the
-            // others have replaced long ago.
+            // Without this, a node that restarts with an old member table would begin a new grace period for
+            // a member that the others have replaced long ago.
             ctx.members.end_grace_periods(|id| !claimed.contains(&id));
         }
         let in_local_replicas = replicas.iter().flat_map(|p| &p.log.members().nodes).map(|n| n.id);
@@ -100,8 +102,9 @@ impl ClaimHistory {
         ctx.members.set_replaced(|id| are_all_claimed && !needed.contains(&id));
     }
 
-    /// The members in a partition's last claim, if one of them is down. The target placement would be misleading then: it may
-    /// already name a replacement, even if the partition has no quorum to make that change.
+    /// The members in a partition's last claim, if one of them is down. The target placement would be
+    /// misleading then: it may already name a replacement, even if the partition has no quorum to make that
+    /// change.
     pub(super) fn members_in_outage(&self, ctx: &Context, id: PartitionId) -> Option<Vec<NodeRef>> {
         // The claims may still be those of a ring that this node has left.
         if self.ring != ctx.ring {
@@ -131,13 +134,15 @@ pub(super) fn live_claims(ctx: &Context) -> impl Iterator<Item = (NodeRef, &Clai
     ctx.live_members().filter_map(|m| Some((m.node, claims_of(m)?)))
 }
 
-/// Whether this node has the claims of every member. After a restart it has only those that gossip has brought since.
+/// Whether this node has the claims of every member. After a restart it has only those that gossip has
+/// brought since.
 pub(super) fn has_all_claims(ctx: &Context) -> bool {
     ctx.members.in_ring().all(|m| claims_of(m).is_some())
 }
 
-/// For each partition, the members that a live node's claim names now. During a handover, two nodes may claim one partition.
-/// The more pessimistic claim counts then: the one with fewer members that are running and have a working disk with space.
+/// For each partition, the members that a live node's claim names now. During a handover, two nodes may claim
+/// one partition. The more pessimistic claim counts then: the one with fewer members that are running and
+/// have a working disk with space.
 fn claimed_members(ctx: &Context) -> Vec<Option<Arc<[NodeId]>>> {
     let healthy = |members: &[NodeId]| members.iter().filter(|id| ctx.member(**id).takes_replicas()).count();
     let mut all: Vec<Option<Arc<[NodeId]>>> = vec![None; ctx.partitions.all().len()];
@@ -176,8 +181,8 @@ pub(super) fn claimed_out_of_reach(ctx: &Context) -> BTreeSet<PartitionId> {
         .iter()
         .filter_map(|m| claims_of(m))
         .flat_map(|claims| claims.groups(ctx.partitions.count()))
-        // If most of a partition's members are out of reach too, it counts as lacking a quorum, not as having an unreachable
-        // leader.
+        // If most of a partition's members are out of reach too, it counts as lacking a quorum, not as having
+        // an unreachable leader.
         .filter(|(members, _)| is_majority_reached(members))
         .flat_map(|(_, partitions)| partitions)
         .collect();
@@ -215,8 +220,8 @@ impl DhtNode {
                 || voting_replica.and_then(|p| p.log.leader()).is_some_and(|n| ctx.member(n.id).is_live());
             let last = if history.ring == ctx.ring { history.last.get(partition.index()) } else { None };
             let is_overdue = last.is_some_and(|last| ctx.running_time.since(last.at) >= failover_time);
-            // The best source comes first: a replica in which this node votes, a present claim, the last claim, any local
-            // replica.
+            // The best source comes first: a replica in which this node votes, a present claim, the last
+            // claim, any local replica.
             let known = voting_replica
                 .map(local_members)
                 .or(claimed)

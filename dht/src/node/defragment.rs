@@ -18,8 +18,8 @@ pub struct DefragmentCursor {
 }
 
 impl DhtNode {
-    /// Continues the pass until `heap` says that this step has done enough. Returns whether the pass is complete. It sends no
-    /// message and changes no data.
+    /// Continues the pass until `heap` says that this step has done enough. Returns whether the pass is
+    /// complete. It sends no message and changes no data.
     pub fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool {
         while self.ctx.partitions.contains(cursor.partition) {
             if let Some(p) = self.replicas.get_mut(cursor.partition)

@@ -66,7 +66,8 @@ impl DhtNode {
         match message {
             // --- Joining a ring ---
             Message::Join { info, replication_factor, has_ring } => {
-                // A node may ask only for its own admission, and a request that has reached its own sender is ignored.
+                // A node may ask only for its own admission, and a request that has reached its own sender is
+                // ignored.
                 if info.node == from && from.id != ctx.me.id {
                     // This is true only at a leaving node whose ring goes on without it.
                     let admits_while_leaving = self.leaving.admits_joins(ctx);
@@ -95,7 +96,8 @@ impl DhtNode {
                 self.on_join_accepted(from, *grant, terms)
             }
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
-            // The sender invites this node into its ring, because this is a join address or that of a lost member.
+            // The sender invites this node into its ring, because this is a join address or that of a lost
+            // member.
             Message::RejoinProbe { info, members } => {
                 self.joining.on_rejoin_probe(ctx, &mut self.replicas, from, &info, members);
             }
@@ -154,8 +156,9 @@ impl DhtNode {
             Message::SharedLog { options: _, log, body } => {
                 self.replicas.on_shared_log_message(ctx, from, log, *body)
             }
-            // A leader checks that it still leads, as in Raft's ReadIndex. The count rises whenever this node promises a ballot
-            // that supersedes one of that leader's, so an unchanged count shows that this node still follows it.
+            // A leader checks that it still leads, as in Raft's ReadIndex. The count rises whenever this node
+            // promises a ballot that supersedes one of that leader's, so an unchanged count shows that this
+            // node still follows it.
             Message::LeadershipCheck { check_id } => {
                 let promise_count = ctx.process.promise_count(from.id);
                 ctx.send(from, Message::LeadershipCheckReply { check_id, promise_count });
@@ -183,7 +186,8 @@ impl DhtNode {
             Message::AttemptReply { operation, attempt, result } => {
                 self.gateway.on_attempt_reply(ctx, from, operation, attempt, result);
             }
-            // A slow transaction reports that it is still running, so that recovery does not take its locks for abandoned.
+            // A slow transaction reports that it is still running, so that recovery does not take its locks
+            // for abandoned.
             Message::TxProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
             // A transaction no longer needs the keys that it had reserved after a conflict.
             Message::EndTurn { started_us, partitions } => {
@@ -196,9 +200,10 @@ impl DhtNode {
             }
 
             // --- Watches, and reads of many keys ---
-            // Long polls for a client's watch: for changed keys, or for the events of a recorded history. A leader normally
-            // delays the entry that releases a transaction's locks, to send it with its next one. `on_keys_watched` and
-            // `on_keys_swept` suspend that delay, because the reader would have to wait for it.
+            // Long polls for a client's watch: for changed keys, or for the events of a recorded history. A
+            // leader normally delays the entry that releases a transaction's locks, to send it with its next
+            // one. `on_keys_watched` and `on_keys_swept` suspend that delay, because the reader would have to
+            // wait for it.
             Message::ChangePoll(poll) => {
                 if ctx.ring.is_some() {
                     self.replicas.on_keys_watched(ctx);
@@ -233,20 +238,22 @@ impl DhtNode {
             Message::ScanReply(_, reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::SweepReply(reply) => self.sweeps.on_previous_reply(ctx, from, *reply),
             Message::Cut(message) => {
-                // A *link* is one backup in a chain of incremental ones. It begins with a cut too, and can go on once that is open.
+                // A *link* is one backup in a chain of incremental ones. It begins with a cut too, and can go
+                // on once that is open.
                 if let Some(link) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
                     self.backups.on_link_opened(ctx, &mut self.gateway, link);
                 }
             }
 
             // --- Reads without a quorum ---
-            // A *freshness check* asks how far this node's replicas have voted, so that the sender can tell whether its own
-            // are current. That bounds the age of *stale reads*, which ask no quorum.
+            // A *freshness check* asks how far this node's replicas have voted, so that the sender can tell
+            // whether its own are current. That bounds the age of *stale reads*, which ask no quorum.
             Message::FreshnessCheck { check_id } => {
                 let expected_digest = None;
                 freshness::on_check(ctx, &self.replicas, from, check_id, expected_digest)
             }
-            // The same check, with a hash of the reply that the sender expects. If that is right, the reply is `FreshnessMatch`.
+            // The same check, with a hash of the reply that the sender expects. If that is right, the reply
+            // is `FreshnessMatch`.
             Message::FreshnessDigest { check_id, digest } => {
                 freshness::on_check(ctx, &self.replicas, from, check_id, Some(digest))
             }
@@ -272,15 +279,18 @@ impl DhtNode {
                 let (rebalancer, room) = (&mut self.rebalancer, &mut self.snapshots.room);
                 self.balancer.on_message(ctx, &mut self.replicas, rebalancer, room, from, *message);
             }
-            // This node is to get replicas of these partitions. Until then, it can redirect gateways to their leader.
+            // This node is to get replicas of these partitions. Until then, it can redirect gateways to their
+            // leader.
             Message::LeaderHint { partitions } => self.replicas.on_leader_hint(ctx, from, partitions),
-            // The sender will send no snapshots of these partitions, because they would not fit into this node's memory.
+            // The sender will send no snapshots of these partitions, because they would not fit into this
+            // node's memory.
             Message::NoRoom { partitions } => self.snapshots.on_no_room(ctx, &partitions),
-            // The snapshot that follows must not be refused, because no other copy of the partition stays in the ring.
+            // The snapshot that follows must not be refused, because no other copy of the partition stays in
+            // the ring.
             Message::LastCopy { partition } => self.snapshots.on_last_copy(ctx, partition),
             Message::SnapshotRequest { partition } => {
-                // The sender is normally a lagging follower. If it is the leader, it has discarded its replica, and this call
-                // begins an election. Otherwise the call does nothing.
+                // The sender is normally a lagging follower. If it is the leader, it has discarded its
+                // replica, and this call begins an election. Otherwise the call does nothing.
                 self.replicas.on_replica_stopped(ctx, partition, from.id);
                 self.snapshot_sender.request(ctx, partition, from, Purpose::CatchUp);
             }
@@ -320,8 +330,8 @@ impl DhtNode {
             Message::LocalCollections { listing, local } => {
                 self.listings.on_reply(ctx, from.id, listing, *local)
             }
-            // A *survey* asks all nodes which replicas they have. A forced recovery and the removal of a node each run one, and
-            // ignore the replies to the other's.
+            // A *survey* asks all nodes which replicas they have. A forced recovery and the removal of a node
+            // each run one, and ignore the replies to the other's.
             Message::RecoverySurvey { survey } => survey::answer(ctx, &self.replicas, from, survey),
             Message::RecoverySurveyReply { survey, summaries, .. } => {
                 let reply = SurveyReply { from, survey, summaries };
@@ -367,8 +377,8 @@ impl DhtNode {
         }
     }
 
-    /// Handles a *greeting*, in which two members exchange their releases and the nodes that were removed. This node may learn
-    /// from it that it has to stop.
+    /// Handles a *greeting*, in which two members exchange their releases and the nodes that were removed.
+    /// This node may learn from it that it has to stop.
     fn on_greeting(&mut self, from: NodeRef, greeting: Greeting) {
         if self.ctx.ring.is_none() || self.ctx.phase == Phase::Left {
             return;
@@ -377,8 +387,8 @@ impl DhtNode {
         if self.ctx.phase == Phase::Left {
             self.end_ring();
         } else if self.greetings.next_timeout().is_none() && !self.ctx.peers.is_up_to_date(from.id) {
-            // The peer has not acknowledged this node's latest state. The rest of the exchange may be lost, so it gets a
-            // timer.
+            // The peer has not acknowledged this node's latest state. The rest of the exchange may be lost,
+            // so it gets a timer.
             self.greetings.schedule(&self.ctx, self.ctx.config.rejoin_probe_interval);
         }
     }
@@ -397,7 +407,8 @@ impl DhtNode {
         self.greetings.schedule(&self.ctx, Duration::ZERO);
     }
 
-    /// Drops the replicas and fails all pending requests, when this node has stopped for good and enters no other ring.
+    /// Drops the replicas and fails all pending requests, when this node has stopped for good and enters no
+    /// other ring.
     pub(super) fn end_ring(&mut self) {
         self.replicas.clear(&mut self.ctx);
         self.leaving.abort(&mut self.ctx);
@@ -405,8 +416,8 @@ impl DhtNode {
         self.subscriber.forget_ring(&mut self.ctx);
     }
 
-    /// Passes queued items between components until the queues are empty or the budget is used up. Then lets the components
-    /// react once to all changes of the member table and of the placement of partitions.
+    /// Passes queued items between components until the queues are empty or the budget is used up. Then lets
+    /// the components react once to all changes of the member table and of the placement of partitions.
     pub(super) fn drain_queues(&mut self) {
         for _ in 0..DRAIN_STEPS_MAX {
             // The context for distributed tracing belongs to one item, and must not carry over to the next.
@@ -423,7 +434,8 @@ impl DhtNode {
 
     /// Handles the most urgent queued item. Returns false if there is none.
     ///
-    /// Most inputs queue nothing. If this were inlined, each of them would still pay for setting up all handlers.
+    /// Most inputs queue nothing. If this were inlined, each of them would still pay for setting up all
+    /// handlers.
     #[inline(never)]
     fn handle_queued_item(&mut self) -> bool {
         if let Some((message, trace)) = self.ctx.loopback.pop_front() {
@@ -435,7 +447,8 @@ impl DhtNode {
             // A local follower has applied one of this gateway's writes, so the leader's reply is not needed.
             self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
         } else if let Some((op_id, leader)) = self.gateway.follower_reads.pop_front() {
-            // The leader has only said what is current, and the local replica serves the read if it has got that far.
+            // The leader has only said what is current, and the local replica serves the read if it has got
+            // that far.
             self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, leader);
         } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
             self.on_operation_done(waiter, result);
@@ -459,7 +472,8 @@ impl DhtNode {
         true
     }
 
-    /// Passes the final result of one of the gateway's operations to the client or component that has started it.
+    /// Passes the final result of one of the gateway's operations to the client or component that has started
+    /// it.
     pub(super) fn on_operation_done(&mut self, waiter: Waiter, result: OperationResult) {
         let ctx = &mut self.ctx;
         match waiter {
@@ -471,7 +485,8 @@ impl DhtNode {
                 ctx.reply(id, client_reply(result));
             }
             Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
-            // A *point* is a position in a partition's log, which a client obtains before it sends a transaction's commit.
+            // A *point* is a position in a partition's log, which a client obtains before it sends a
+            // transaction's commit.
             Waiter::Point(id, partition, started_us) => {
                 let reply = crate::txn::points::reply(ctx, &self.gateway, partition, started_us, &result);
                 ctx.reply(id, reply);
@@ -481,7 +496,8 @@ impl DhtNode {
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
-            // An *inquiry* checks that no other copy of a commit was applied, before the client hears that its commit has failed.
+            // An *inquiry* checks that no other copy of a commit was applied, before the client hears that
+            // its commit has failed.
             Waiter::Inquiry(job) => self.tx.on_inquiry_result(ctx, &mut self.gateway, job, &result),
             Waiter::TxRecovery(partition, tx, checked_at) => {
                 self.tx_recovery.on_tx_status(ctx, &mut self.replicas, (partition, tx, checked_at), &result);
@@ -516,12 +532,14 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match notice {
             PartitionNotice::NeedsSnapshot(partition, from) => {
-                // The source is `from`, unless a comparison of the replicas has found that its data differs from the majority's.
+                // The source is `from`, unless a comparison of the replicas has found that its data differs
+                // from the majority's.
                 if let Some(source) = self.verifier.alarms.snapshot_source(ctx, partition, from) {
                     self.snapshots.request_snapshot(ctx, &self.replicas, partition, source);
                 }
             }
-            // Its members or its leader have changed. The local replica may now be a *stray*, which the placement excludes.
+            // Its members or its leader have changed. The local replica may now be a *stray*, which the
+            // placement excludes.
             PartitionNotice::Changed(log) if log.is_shared_log() => self.rebalancer.enqueue(ctx, log),
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);
@@ -578,8 +596,9 @@ impl DhtNode {
         }
     }
 
-    /// Tells the components of a change in the member table. `store_node` has a durable node write its own state to disk.
-    /// `start_probing` asks who listens at a silent member's address, which may prove that member dead.
+    /// Tells the components of a change in the member table. `store_node` has a durable node write its own
+    /// state to disk. `start_probing` asks who listens at a silent member's address, which may prove that
+    /// member dead.
     fn on_member_event(&mut self, event: MemberEvent) {
         match event {
             MemberEvent::Updated(_) => {}
@@ -637,11 +656,12 @@ impl DhtNode {
         self.greetings.schedule(ctx, Duration::ZERO);
         self.replicas.on_node_back(ctx);
         if ctx.peers.retired.contains(&id) {
-            // A *retired* node has left or was removed for good. Stale gossip has brought it back after the member table had
-            // forgotten it.
+            // A *retired* node has left or was removed for good. Stale gossip has brought it back after the
+            // member table had forgotten it.
             ctx.members.retire(ctx.now, id);
         } else if id.is_durable() {
-            // A durable member may have kept its replicas while it was down, but its leaderships have to move back to it.
+            // A durable member may have kept its replicas while it was down, but its leaderships have to move
+            // back to it.
             ctx.recheck_placement();
         }
     }
@@ -650,8 +670,8 @@ impl DhtNode {
     fn check_predecessors(&mut self, node: NodeRef) {
         let ctx = &mut self.ctx;
         let is_predecessor = |other: &NodeRef| other.addr == node.addr && other.id != node.id;
-        // A memory-only process returns from a restart with a new id at its old address. `record_restart` keeps it from leading
-        // for a while.
+        // A memory-only process returns from a restart with a new id at its old address. `record_restart`
+        // keeps it from leading for a while.
         if !node.id.is_durable() && ctx.members.iter().any(|m| is_predecessor(&m.info.node)) {
             ctx.record_restart(node);
         }
@@ -686,8 +706,8 @@ impl DhtNode {
         self.replicas.close_all_dead_sessions(ctx);
     }
 
-    /// Does the periodic work. This node's *claims*, its gossip about the partitions that it leads, have a timer of their own.
-    /// Everything else runs once a second, while this node is in a ring.
+    /// Does the periodic work. This node's *claims*, its gossip about the partitions that it leads, have a
+    /// timer of their own. Everything else runs once a second, while this node is in a ring.
     pub(super) fn periodic_maintenance(&mut self) {
         self.maintain_claims();
         if self.ctx.now < self.next_load_report || !matches!(self.ctx.phase, Phase::Member | Phase::Leaving) {
@@ -719,18 +739,21 @@ impl DhtNode {
         }
     }
 
-    /// Looks after client sessions, in which a partition remembers a gateway's writes so that it applies a retry only once.
+    /// Looks after client sessions, in which a partition remembers a gateway's writes so that it applies a
+    /// retry only once.
     ///
-    /// As a leader, this node closes the sessions of members that are *gone*: dead for so long (`GONE_AFTER`) that they are
-    /// not expected back. As a gateway, it has its own sessions checked if other leaders may have taken it for gone.
+    /// As a leader, this node closes the sessions of members that are *gone*: dead for so long (`GONE_AFTER`)
+    /// that they are not expected back. As a gateway, it has its own sessions checked if other leaders may
+    /// have taken it for gone.
     fn maintain_sessions(&mut self) {
         let ctx = &mut self.ctx;
         let gone_now = ctx.members.iter().filter(|m| ctx.member(m.info.node.id).is_gone()).count();
         let gone_before = core::mem::replace(&mut self.members_gone, gone_now);
         let has_member_returned = gone_now < gone_before;
         self.gateway.doubt_sessions_after_outage(ctx, has_member_returned);
-        // Closing a member's sessions only at the moment when it is gone would miss some. An undecided entry may open a session
-        // later. Or a leader that does not know of the death yet may hand over to one that has closed its sessions already.
+        // Closing a member's sessions only at the moment when it is gone would miss some. An undecided entry
+        // may open a session later. Or a leader that does not know of the death yet may hand over to one that
+        // has closed its sessions already.
         let is_recheck_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
         if is_recheck_due {
             self.sessions_swept_at = ctx.now;
@@ -772,7 +795,8 @@ impl DhtNode {
         });
     }
 
-    /// Whether this node's memory is full now, and was full at the last call too. Data in flight can fill it briefly.
+    /// Whether this node's memory is full now, and was full at the last call too. Data in flight can fill it
+    /// briefly.
     fn check_fullness(&mut self) -> bool {
         let is_full_now = self.replicas.is_full(&self.ctx);
         let is_full = self.was_full && is_full_now;
@@ -780,10 +804,12 @@ impl DhtNode {
         is_full
     }
 
-    /// Runs a round of the load balancer. Returns the figures to gossip for a node with these `keys` and `bytes`.
+    /// Runs a round of the load balancer. Returns the figures to gossip for a node with these `keys` and
+    /// `bytes`.
     fn run_balancer(&mut self, keys: u64, bytes: u64) -> Figures {
         let ctx = &mut self.ctx;
-        // The replicas of these partitions differ, and an operator has yet to choose one, so the balancer leaves them.
+        // The replicas of these partitions differ, and an operator has yet to choose one, so the balancer
+        // leaves them.
         let disputed = self.verifier.alarms.disputed();
         self.balancer.maintain(
             ctx,
@@ -795,20 +821,22 @@ impl DhtNode {
         let load = self.balancer.load(ctx, &self.replicas);
         // This raises the reported memory limit while this node also accepts replicas into its reserve.
         let load = self.snapshots.room.reported(load, self.replicas.overhead_bytes());
-        // In a large ring, this repeats the previous figures for some rounds if they have changed little, to save gossip.
+        // In a large ring, this repeats the previous figures for some rounds if they have changed little, to
+        // save gossip.
         self.monitor.figures(ctx, Figures { keys, bytes, load })
     }
 }
 
-/// Whether the reply to a client says that its write was applied. For a node without replicas, that is the only local sign that
-/// its ring has data.
+/// Whether the reply to a client says that its write was applied. For a node without replicas, that is the
+/// only local sign that its ring has data.
 fn is_acknowledged_write(result: &OperationResult) -> bool {
     let OperationResult::Answered(AttemptResult::Applied(answer)) = result else { return false };
     matches!(answer, CommandResult::Done { .. })
         || matches!(answer, CommandResult::Edited(edited) if edited.is_ok())
 }
 
-/// Converts the result of an *edit*, a request to change a collection, that has only read and so has run as a query.
+/// Converts the result of an *edit*, a request to change a collection, that has only read and so has run as a
+/// query.
 fn edit_reply(result: OperationResult) -> Reply {
     let OperationResult::Answered(AttemptResult::Queried(queried)) = result else {
         return client_reply(result);

@@ -48,8 +48,8 @@ struct Endangered {
     has_known_loss: bool,
 }
 
-/// Whether a node has started without the replicas that an earlier process may have held. `boot` counts the earlier starts
-/// with the same data directory, and a node of the kind `Gateway` never holds replicas.
+/// Whether a node has started without the replicas that an earlier process may have held. `boot` counts the
+/// earlier starts with the same data directory, and a node of the kind `Gateway` never holds replicas.
 fn has_started_empty(ctx: &Context) -> bool {
     ctx.me.id.kind() != NodeKind::Gateway && ctx.boots.current().boot == 0
 }
@@ -82,33 +82,35 @@ impl DhtNode {
         ctx.partitions.all().filter(is_missing).filter(is_target).collect()
     }
 
-    /// The partitions without a replica here that are under-replicated, or may be. `targets` are the partitions that this node
-    /// should hold, and does not.
+    /// The partitions without a replica here that are under-replicated, or may be. `targets` are the
+    /// partitions that this node should hold, and does not.
     fn endangered(&self, targets: &BTreeSet<PartitionId>) -> Endangered {
         let ctx = &self.ctx;
-        // If a partition's members are only presumed, counting them shows nothing, so two ring-wide signs stand in for the
-        // count.
+        // If a partition's members are only presumed, counting them shows nothing, so two ring-wide signs
+        // stand in for the count.
         //
-        // First, such a partition counts as under-replicated if any leader reports a partition that lacks a member, since the
-        // reports do not say which. So it does if the ring has no more nodes than copies, because each partition then needs
-        // this node.
+        // First, such a partition counts as under-replicated if any leader reports a partition that lacks a
+        // member, since the reports do not say which. So it does if the ring has no more nodes than copies,
+        // because each partition then needs this node.
         let is_presumed_lost = ctx.hash_ring().len() <= ctx.copies()
             || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
         let is_silent = |id| !ctx.member(id).is_responsive();
-        // Second, it may be under-replicated in two cases. All members' claims have arrived and none names it, so it has no
-        // leader. Or this node has just joined, and a silent member may turn out to have failed.
+        // Second, it may be under-replicated in two cases. All members' claims have arrived and none names
+        // it, so it has no leader. Or this node has just joined, and a silent member may turn out to have
+        // failed.
         let is_presumed_doubtful = has_all_claims(ctx)
             || (self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_silent(m.info.node.id)));
         let mut endangered = Endangered::default();
-        // In a ring with durable members, a memory-only node gets only the replicas that those cannot cover. So its predecessor
-        // held no others, and it waits only for its own targets.
+        // In a ring with durable members, a memory-only node gets only the replicas that those cannot cover.
+        // So its predecessor held no others, and it waits only for its own targets.
         let awaits_only_targets = ctx.placement.has_durable() && !ctx.me.id.is_durable();
         for c in self.configurations() {
             if self.is_member_of(c.partition) || (awaits_only_targets && !targets.contains(&c.partition)) {
                 continue;
             }
-            // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be (invariant 2). A member
-            // that has only just fallen silent is still *running*, but not *responsive*, so it causes doubt and no loss.
+            // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be
+            // (invariant 2). A member that has only just fallen silent is still *running*, but
+            // not *responsive*, so it causes doubt and no loss.
             let is_lost =
                 if c.is_presumed { is_presumed_lost } else { is_short(ctx, &c, |m| m.is_running()) };
             let is_doubtful =
@@ -122,7 +124,8 @@ impl DhtNode {
         endangered
     }
 
-    /// The replicas that this node lacks. A node whose disk is stalled, full or gone takes none, and so waits for none.
+    /// The replicas that this node lacks. A node whose disk is stalled, full or gone takes none, and so waits
+    /// for none.
     pub(super) fn missing_replicas(&self) -> MissingReplicas {
         let ctx = &self.ctx;
         if ctx.ring.is_none()
@@ -145,9 +148,10 @@ impl DhtNode {
 
     /// Advances this node's `FillStage`, and opens or closes its reserve.
     ///
-    /// A filling node goes from `Joined` to `Restoring` once it knows that an awaited partition has lost a replica, and from
-    /// either to `Filled` when it awaits nothing. The reserve is open while it is `Restoring`. Without durable nodes, it is
-    /// also open while another member is restoring, because some of that member's former replicas may come here.
+    /// A filling node goes from `Joined` to `Restoring` once it knows that an awaited partition has lost a
+    /// replica, and from either to `Filled` when it awaits nothing. The reserve is open while it is
+    /// `Restoring`. Without durable nodes, it is also open while another member is restoring, because some of
+    /// that member's former replicas may come here.
     pub(super) fn update_room(&mut self) {
         if self.is_filling() && self.ctx.member(self.ctx.me.id).takes_replicas() {
             let missing = self.missing_replicas();

@@ -14,8 +14,8 @@ use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
 
 impl DhtNode {
-    /// Starts an election in each partition whose leader reports its replica as stopped. That node still answers pings, so its
-    /// followers would not notice otherwise.
+    /// Starts an election in each partition whose leader reports its replica as stopped. That node still
+    /// answers pings, so its followers would not notice otherwise.
     pub(super) fn react_to_stopped_replicas(&mut self) {
         let stopped: Vec<(PartitionId, NodeRef)> = reported_items(&self.ctx, |h| &h.stopped).collect();
         for (id, node) in stopped {
@@ -23,16 +23,18 @@ impl DhtNode {
         }
     }
 
-    /// The number of partitions that work for the other nodes but not for this one: those in which its replica has long had no
-    /// leader, and those whose leader it cannot reach. `stuck` has the partitions that their leaders report as stuck.
+    /// The number of partitions that work for the other nodes but not for this one: those in which its
+    /// replica has long had no leader, and those whose leader it cannot reach. `stuck` has the partitions
+    /// that their leaders report as stuck.
     fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
-        // A replica is *overdue* if it has had no leader, or no progress as the leader, for an operation's deadline. An overdue
-        // leader is therefore stuck. A stuck partition fails for all nodes, so it does not count here.
+        // A replica is *overdue* if it has had no leader, or no progress as the leader, for an operation's
+        // deadline. An overdue leader is therefore stuck. A stuck partition fails for all nodes, so it does
+        // not count here.
         let is_stuck = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
         let mut unserved: BTreeSet<PartitionId> =
             self.overdue_replicas().filter(|p| !is_stuck(p)).map(|p| p.id).collect();
-        // A partition that no member claims has no leader for the other nodes either, so it does not count. After a restart,
-        // that is known only once gossip has brought the claims of all members.
+        // A partition that no member claims has no leader for the other nodes either, so it does not count.
+        // After a restart, that is known only once gossip has brought the claims of all members.
         if !unserved.is_empty() && has_all_claims(&self.ctx) {
             let claimed = claimants(&self.ctx);
             unserved.retain(|id| claimed[id.index()].is_some());
@@ -63,7 +65,8 @@ impl DhtNode {
             relayed_links: relayed_links.into_iter().collect(),
             replicas_refused: reports(ctx).filter_map(refused).collect(),
             stopped: reported_items(ctx, |h| &h.stopped).collect(),
-            // Leaders compare hashes of their partitions' replicas. These replicas have differed from the majority.
+            // Leaders compare hashes of their partitions' replicas. These replicas have differed from the
+            // majority.
             diverged: self.verifier.alarms.recently_diverged(ctx.now),
             // In these partitions, the replicas differ and no majority shows which is right.
             disputed: self.verifier.alarms.disputed(),

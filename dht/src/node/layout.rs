@@ -59,8 +59,8 @@ fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration
     for c in configurations {
         // An override is a list of members that the load balancer has chosen in place of the computed ones.
         let targets = placement.overridden(c.partition, ctx.placement.overrides().members(c.partition));
-        // If this node does not know the members, `c` has the intended ones as a guess. Such a partition may not have moved yet,
-        // so it counts as pending.
+        // If this node does not know the members, `c` has the intended ones as a guess. Such a partition may
+        // not have moved yet, so it counts as pending.
         let mut is_pending = c.is_presumed;
         for id in c.members.iter() {
             let moves = differences.moves.entry(*id).or_default();
@@ -81,7 +81,8 @@ fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration
     differences
 }
 
-/// The report on what a change to `wanted` would copy, and to which nodes. Sizes are estimated from the mean replica.
+/// The report on what a change to `wanted` would copy, and to which nodes. Sizes are estimated from the mean
+/// replica.
 fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> LayoutReport {
     let before = ctx.layout();
     // Both placements are as computed from their layouts, without overrides.
@@ -152,7 +153,8 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
     None
 }
 
-/// The highest share of its memory for data that a receiver would use after the moves, in thousandths, with that receiver.
+/// The highest share of its memory for data that a receiver would use after the moves, in thousandths, with
+/// that receiver.
 fn fullest_receiver(ctx: &Context, receivers: &[Forecast]) -> Option<(u64, NodeRef)> {
     let used_per_mille = |forecast: &Forecast| {
         let load = ctx.member_info(forecast.node.id)?.load;
@@ -184,7 +186,8 @@ impl DhtNode {
         let reply = if ctx.phase != Phase::Member {
             Reply::Failed(Failure::NotReady { phase: ctx.phase })
         } else if is_change && !self.has_all_quorums(&self.configurations()) {
-            // A partition without a quorum could not move, and the others would be moved in the middle of an outage.
+            // A partition without a quorum could not move, and the others would be moved in the middle of an
+            // outage.
             self.refuse_without_quorum(change)
         } else if let Some(failure) = self.admission_failure() {
             self.reply_without_record(change, failure)
@@ -221,7 +224,8 @@ impl DhtNode {
         }
     }
 
-    /// Sends an operation to the record's partition, as for a client. Its outcome arrives in `on_layout_record`.
+    /// Sends an operation to the record's partition, as for a client. Its outcome arrives in
+    /// `on_layout_record`.
     fn begin_layout_step(&mut self, id: RequestId, step: LayoutStep, operation: GatewayOp) {
         self.layout_requests.insert(id, step);
         let partition = layout_record::partition(&self.ctx);
@@ -262,8 +266,8 @@ impl DhtNode {
         is_dry_run: bool,
         record: LayoutRecord,
     ) {
-        // Layouts have versions, and `follow_layout` adopts only a higher one. This node's may be higher than the record's: the
-        // cluster may be older than the record, or a forced recovery may have lost it.
+        // Layouts have versions, and `follow_layout` adopts only a higher one. This node's may be higher than
+        // the record's: the cluster may be older than the record, or a forced recovery may have lost it.
         if let Some(layout) = record.layout {
             self.ctx.follow_layout(layout);
         }
@@ -280,7 +284,8 @@ impl DhtNode {
         self.begin_layout_step(id, LayoutStep::Writing(report), write);
     }
 
-    /// Adopts the layout that the record now has, which is another request's if the compare-and-swap has failed, and replies.
+    /// Adopts the layout that the record now has, which is another request's if the compare-and-swap has
+    /// failed, and replies.
     fn on_layout_written(&mut self, id: RequestId, mut report: Box<LayoutReport>, result: &TxnResult) {
         let decided =
             if result.succeeded { Some(report.wanted) } else { LayoutRecord::in_result(result).layout };

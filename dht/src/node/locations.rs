@@ -41,7 +41,8 @@ impl<'a> FoundRecord<'a> {
     }
 }
 
-/// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
+/// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were
+/// more.
 fn keep_first_page(found: &mut Vec<FoundRecord<'_>>) -> bool {
     let has_more = found.len() > SCAN_MAX;
     if has_more {
@@ -59,11 +60,13 @@ impl DhtNode {
         let targets = self.ctx.target_members(id);
         let members = match self.replicas.get(id) {
             Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
-            // Without a replica, the targets are the best guess. But they leave out a member that is down, which a claim shows.
+            // Without a replica, the targets are the best guess. But they leave out a member that is down,
+            // which a claim shows.
             None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),
         };
         let mut others = members.iter().filter(|n| !targets.contains(n));
-        // A target that is a member keeps its slot. The slot of any other target goes to a member that is not a target.
+        // A target that is a member keeps its slot. The slot of any other target goes to a member that is not
+        // a target.
         let occupant =
             |target: &NodeRef| if members.contains(target) { Some(*target) } else { others.next().copied() };
         let mut slots: Vec<NodeRef> = targets.iter().filter_map(occupant).collect();
@@ -76,11 +79,11 @@ impl DhtNode {
         self.members_by_slot(id).into_iter().cycle().take(self.ctx.copies()).collect()
     }
 
-    /// Whether a scan finds this node's replica in a slot of the key space. Clients ask only for the slots with which the ring
-    /// was created, so further members share those.
+    /// Whether a scan finds this node's replica in a slot of the key space. Clients ask only for the slots
+    /// with which the ring was created, so further members share those.
     ///
-    /// For example, with three slots, the members A to E are in the slots 0, 1, 2, 0 and 1. With only A and B, the slots have
-    /// A, B and A.
+    /// For example, with three slots, the members A to E are in the slots 0, 1, 2, 0 and 1. With only A and
+    /// B, the slots have A, B and A.
     fn answers_for(&self, id: PartitionId, slot: Slot) -> bool {
         let members = self.members_by_slot(id);
         let slot_count = usize::from(self.ctx.partitions.space().factor());
@@ -89,7 +92,8 @@ impl DhtNode {
         in_slot.any(|n| *n == self.ctx.me)
     }
 
-    /// The members and the leader of each partition. Without a local replica, the node that claims it counts as its leader.
+    /// The members and the leader of each partition. Without a local replica, the node that claims it counts
+    /// as its leader.
     pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
         let with_state = |n: NodeRef| (n, self.ctx.member(n.id).is_live());
         let is_equal = |id: &NodeId| {
@@ -123,7 +127,8 @@ impl DhtNode {
             (space.position(copy % space.factor(), offset), members.get(usize::from(copy)).copied())
         };
         let replicas = (0..copies.get()).map(replica).collect();
-        // The slot of the preferred leader rotates with the partition, so that the leaders spread over the nodes.
+        // The slot of the preferred leader rotates with the partition, so that the leaders spread over the
+        // nodes.
         let preferred =
             self.shared_leader_slot(partition, &members).unwrap_or(partition.index() % copies.count());
         let preferred_slot = Slot::try_from(preferred).unwrap_or(0);
@@ -132,7 +137,8 @@ impl DhtNode {
         KeyLocation { partition, position, preferred_slot, replicas, round_trip }
     }
 
-    /// The place in `members` of the preferred leader of the partition's shared log, if it seems to have joined one.
+    /// The place in `members` of the preferred leader of the partition's shared log, if it seems to have
+    /// joined one.
     fn shared_leader_slot(&self, partition: PartitionId, members: &[NodeRef]) -> Option<usize> {
         if !self.replicas.may_share_log(&self.ctx, core::iter::once(partition)) {
             return None;
@@ -144,8 +150,8 @@ impl DhtNode {
         members.iter().position(|node| node.id == leader.id)
     }
 
-    /// One page of the local keys between two positions, ordered by position and key, starting after `after`. The flag says
-    /// whether more keys follow.
+    /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
+    /// The flag says whether more keys follow.
     pub(crate) fn scan(
         &self,
         from: Position,
@@ -165,7 +171,8 @@ impl DhtNode {
                     continue;
                 }
                 if found.len() >= SCAN_MAX {
-                    // The page is full. Partitions are visited in the order of their positions, so this one cannot belong to it.
+                    // The page is full. Partitions are visited in the order of their positions, so this one
+                    // cannot belong to it.
                     has_more = true;
                     break;
                 }
@@ -179,8 +186,8 @@ impl DhtNode {
                         continue;
                     }
                     found.push(FoundRecord { position, key, partition: p, record });
-                    // A partition's keys are not in the order of their positions, so all are visited. This bounds the memory
-                    // for that.
+                    // A partition's keys are not in the order of their positions, so all are visited. This
+                    // bounds the memory for that.
                     if found.len() >= FOUND_MAX {
                         has_more |= keep_first_page(&mut found);
                     }

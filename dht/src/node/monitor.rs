@@ -41,8 +41,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const FAR_MARGIN: Duration = Duration::from_millis(20);
 /// A member is slow to sync if its usual sync exceeds four times the members' median by this much.
 const SLOW_SYNC_MARGIN: Duration = Duration::from_millis(50);
-/// How long a verdict outlasts its cause. The time doubles with each relapse, at most 7 times. *Far* ends sooner than *slow*,
-/// because one short round trip proves that a member is near, whereas a link or a disk also looks good when it has less to do.
+/// How long a verdict outlasts its cause. The time doubles with each relapse, at most 7 times. *Far* ends
+/// sooner than *slow*, because one short round trip proves that a member is near, whereas a link or a disk
+/// also looks good when it has less to do.
 const FAR_HOLD: Backoff = Backoff::doubling(Duration::from_secs(1), 7);
 const SLOW_HOLD: Backoff = Backoff::doubling(Duration::from_secs(15), 7);
 /// How long a reported scheduling delay stays before a lower one replaces it.
@@ -55,11 +56,13 @@ const DELAY_SAMPLE_MAX: Duration = Duration::from_millis(200);
 const NORMAL_DELAY_MS: u16 = 16;
 /// After a stall of its disk, a node avoids leading for this many times `disk_stall_after`.
 const SLOW_DISK_HOLD_FACTOR: u32 = 10;
-/// Small changes of a node's figures are gossiped so rarely that a member receives about this many entries a second.
+/// Small changes of a node's figures are gossiped so rarely that a member receives about this many entries a
+/// second.
 const FIGURES_PER_SECOND: usize = 12;
 /// A change is large if it exceeds this part of the memory that was free.
 const LARGE_CHANGE_DIVISOR: u64 = 100;
-/// A change of the load from the partitions that a node leads is large if it exceeds this part of the reported load.
+/// A change of the load from the partitions that a node leads is large if it exceeds this part of the
+/// reported load.
 const LARGE_LEADER_CHANGE_DIVISOR: u32 = 8;
 
 /// How long a replica has been waiting for progress (see [`is_waiting`]).
@@ -80,8 +83,9 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    /// Whether these figures are so far from the `reported` ones that other members might decide differently. That is so if the
-    /// node has gained its first key or lost its last, or if its free memory or its load as a leader has changed much.
+    /// Whether these figures are so far from the `reported` ones that other members might decide differently.
+    /// That is so if the node has gained its first key or lost its last, or if its free memory or its load as
+    /// a leader has changed much.
     fn differ_much(self, reported: Figures) -> bool {
         let free = |f: Figures| f.load.data_bytes_max.saturating_sub(f.load.data_bytes);
         let memory_change = free(self).abs_diff(free(reported));
@@ -96,18 +100,18 @@ impl Figures {
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     // Fitness.
-    /// When the fitness was last checked. This is running time, which leaves out stalls of the process, because a stall is no
-    /// evidence of a fault.
+    /// When the fitness was last checked. This is running time, which leaves out stalls of the process,
+    /// because a stall is no evidence of a fault.
     checked_at: Time,
     far: HoldDown,
     slow: HoldDown,
-    /// A third verdict, which also makes the node avoid leading: a sync has taken longer than `disk_stall_after`. It begins at
-    /// once, and is announced apart from the fitness (`check_disk`).
+    /// A third verdict, which also makes the node avoid leading: a sync has taken longer than
+    /// `disk_stall_after`. It begins at once, and is announced apart from the fitness (`check_disk`).
     stalled: HoldDown,
     /// Holds while the reported scheduling delay may not be lowered.
     delayed: HoldDown,
-    /// The value of `deaths_refuted` when this node last caught up, or `None` if it never has. That counter rises when the node
-    /// finds that the others have declared it dead. It then has to catch up again.
+    /// The value of `deaths_refuted` when this node last caught up, or `None` if it never has. That counter
+    /// rises when the node finds that the others have declared it dead. It then has to catch up again.
     refutations_at_catch_up: Option<u64>,
 
     // The scheduling delay.
@@ -121,7 +125,8 @@ pub(super) struct Monitor {
     packet_limits: BTreeMap<NodeId, u16>,
     /// Since when this node's disk has had a fault without a break.
     impaired_since: Option<Time>,
-    /// The calls of `figures`, one a second, since it last returned the measured figures instead of the reported ones.
+    /// The calls of `figures`, one a second, since it last returned the measured figures instead of the
+    /// reported ones.
     figures_age: usize,
     /// The replicas that have no leader or lead undecided entries.
     waiting: BTreeMap<PartitionId, Standstill>,
@@ -144,8 +149,8 @@ impl Monitor {
         };
     }
 
-    /// The delay to gossip. It is the next lower power of two, such as 32 for 33 to 64 ms, because every change is sent to the
-    /// whole ring.
+    /// The delay to gossip. It is the next lower power of two, such as 32 for 33 to 64 ms, because every
+    /// change is sent to the whole ring.
     pub(super) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
         let delay_ms = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
         let delay_ms = if delay_ms < NORMAL_DELAY_MS { 0 } else { delay_ms.next_power_of_two() / 2 };
@@ -157,8 +162,9 @@ impl Monitor {
         self.reported_delay_ms
     }
 
-    /// Chooses the figures to gossip, once a second. Every change reaches the whole ring, so in a large ring a small change
-    /// waits for some rounds. For example, in a ring of 120 members it is reported at every tenth call.
+    /// Chooses the figures to gossip, once a second. Every change reaches the whole ring, so in a large ring
+    /// a small change waits for some rounds. For example, in a ring of 120 members it is reported at every
+    /// tenth call.
     pub(super) fn figures(&mut self, ctx: &Context, measured: Figures) -> Figures {
         let MemberInfo { keys, bytes, load, .. } = *ctx.members.me();
         let reported = Figures { keys, bytes, load };
@@ -171,8 +177,8 @@ impl Monitor {
         measured
     }
 
-    /// The smallest packet size limit, if the connections to most peers have one, which points to this node's own network.
-    /// Otherwise 0.
+    /// The smallest packet size limit, if the connections to most peers have one, which points to this node's
+    /// own network. Otherwise 0.
     pub(super) fn packet_bytes_max(&mut self, ctx: &Context) -> u16 {
         self.packet_limits.retain(|id, _| ctx.member(*id).is_live());
         let others = ctx.members.in_ring().count() - 1;
@@ -196,7 +202,8 @@ impl Monitor {
         }
     }
 
-    /// When the verdict of a stalled disk ends or, without that verdict, when the sync in flight would count as a stall.
+    /// When the verdict of a stalled disk ends or, without that verdict, when the sync in flight would count
+    /// as a stall.
     pub(super) fn next_disk_check(&self, ctx: &Context) -> Option<Time> {
         let stall_after = ctx.config.disk_stall_after;
         if self.stalled.holds {
@@ -211,25 +218,28 @@ impl Monitor {
         self.refutations_at_catch_up == Some(ctx.members.deaths_refuted())
     }
 
-    /// Whether this node's `distance` is a cause for the verdict *far*. For example, if the best placed other member reports
-    /// 30 ms, an idle node becomes far above 80 ms, and has no such cause any more at 70 ms.
+    /// Whether this node's `distance` is a cause for the verdict *far*. For example, if the best placed other
+    /// member reports 30 ms, an idle node becomes far above 80 ms, and has no such cause any more at 70 ms.
     fn measures_far(&self, ctx: &Context, distance: Option<Duration>) -> bool {
-        // A node that is far has to come clearly nearer to lose that verdict. Any other node gets an allowance for its
-        // scheduling delay, because a busy process delays both its pings and their acks.
+        // A node that is far has to come clearly nearer to lose that verdict. Any other node gets an
+        // allowance for its scheduling delay, because a busy process delays both its pings and their acks.
         let margin = if self.far.holds { FAR_MARGIN / 2 } else { FAR_MARGIN + self.delay * 4 };
         distance.zip(shortest_distance(ctx)).is_some_and(|(own, best)| own > best * 2 + margin)
     }
 
-    /// Updates the verdicts, and publishes the fitness if it has changed. `has_replicas` says that no replica is still awaited.
+    /// Updates the verdicts, and publishes the fitness if it has changed. `has_replicas` says that no replica
+    /// is still awaited.
     fn check_fitness(&mut self, ctx: &mut Context, has_replicas: bool) {
         let now = ctx.running_time;
         let passed = now.since(core::mem::replace(&mut self.checked_at, now));
         let Some(reported) = ctx.members.me().fitness() else { return };
-        // The first distance waits until the round trips to the reachable members are measured. From a few, it could be far off.
+        // The first distance waits until the round trips to the reachable members are measured. From a few,
+        // it could be far off.
         let is_too_early = reported.distance_ms.is_none() && ctx.members.is_measuring();
         let distance = if is_too_early { None } else { distance(ctx) };
         let is_far = self.measures_far(ctx, distance);
-        // A new member must have its verdict before it is offered any leadership, so it does not wait for `ONSET`.
+        // A new member must have its verdict before it is offered any leadership, so it does not wait for
+        // `ONSET`.
         if is_far && self.refutations_at_catch_up.is_none() {
             self.far.impose(now);
         }
@@ -237,12 +247,13 @@ impl Monitor {
             self.refutations_at_catch_up = Some(ctx.members.deaths_refuted());
         }
         let is_caught_up = self.is_caught_up(ctx);
-        // Either end of a full link may be the bottleneck. This blames the end that has full links with more members.
+        // Either end of a full link may be the bottleneck. This blames the end that has full links with more
+        // members.
         let has_full_link = is_behind_full_link(ctx.me.id, &full_links(ctx));
         // A node that is still receiving its replicas is expected to have a busy link and disk.
         let is_slow = is_caught_up && (has_full_link || is_slow_to_sync(ctx));
-        // Time with a full link counts twice towards the verdict: a link counts as full only after a second, and the handover
-        // of leadership has to wait behind its backlog.
+        // Time with a full link counts twice towards the verdict: a link counts as full only after a second,
+        // and the handover of leadership has to wait behind its backlog.
         let slow_for = if has_full_link { passed * 2 } else { passed };
         let fitness = Fitness {
             standing: Standing {
@@ -272,8 +283,8 @@ impl DhtNode {
         }
     }
 
-    /// Whether no replica is recovering, being received or missing. A node that cannot take replicas awaits none, but does not
-    /// count as having them.
+    /// Whether no replica is recovering, being received or missing. A node that cannot take replicas awaits
+    /// none, but does not count as having them.
     fn holds_all_awaited_replicas(&self) -> bool {
         self.replicas.recovering_count() + self.snapshots.incoming_count() == 0
             && self.ctx.member(self.ctx.me.id).takes_replicas()
@@ -303,7 +314,8 @@ impl DhtNode {
         }
         let wants_replacement =
             self.monitor.impaired_since.is_some_and(|since| ctx.now.since(since) >= ctx.config.replace_after);
-        // A partition is *short* if it is under-replicated. For each that this node leads, how many more members it can lose.
+        // A partition is *short* if it is under-replicated. For each that this node leads, how many more
+        // members it can lose.
         let spare_members: Vec<usize> =
             self.led_off_target().into_iter().filter_map(|id| self.spare_members_if_short(id)).collect();
         let relayed_for = ctx.timeout(Timing::BrokenLink);
@@ -318,8 +330,8 @@ impl DhtNode {
                 .iter()
                 .min()
                 .map_or(0, |spare| u8::try_from(*spare).unwrap_or(u8::MAX)),
-            // A stuck leader decides nothing, a stopped replica has violated an invariant, and a relayed member is reached
-            // only through a third node.
+            // A stuck leader decides nothing, a stopped replica has violated an invariant, and a relayed
+            // member is reached only through a third node.
             stuck: first_ids(self.overdue_replicas().filter(|p| p.log.is_leader())),
             stopped: first_ids(self.replicas.iter().filter(|p| p.is_stopped)),
             relayed: ctx.members.relayed(ctx.now, relayed_for).take(Health::LISTED_MAX).collect(),
@@ -345,9 +357,10 @@ impl DhtNode {
         })
     }
 
-    /// The partitions that this node leads, and whose members may differ from their *target*, the members that the placement
-    /// computes. Other nodes see only the target, so the leader has to report whether they are under-replicated. They are the
-    /// partitions that are being rebalanced, and those with a dead member that has left the hash ring but is not yet replaced.
+    /// The partitions that this node leads, and whose members may differ from their *target*, the members
+    /// that the placement computes. Other nodes see only the target, so the leader has to report whether they
+    /// are under-replicated. They are the partitions that are being rebalanced, and those with a dead member
+    /// that has left the hash ring but is not yet replaced.
     fn led_off_target(&self) -> BTreeSet<PartitionId> {
         let ctx = &self.ctx;
         let mut ids: BTreeSet<PartitionId> = self.rebalancer.pending().collect();
@@ -385,8 +398,8 @@ fn publish_fitness(ctx: &mut Context, fitness: Fitness) {
     ctx.refresh_placement();
 }
 
-/// Whether a replica waits for progress: as the leader with undecided entries, or as a voting member that has no leader
-/// although a quorum could elect one.
+/// Whether a replica waits for progress: as the leader with undecided entries, or as a voting member that has
+/// no leader although a quorum could elect one.
 fn is_waiting(ctx: &Context, p: &Partition) -> bool {
     if p.log.is_leader() {
         return p.log.last() > p.log.chosen();
@@ -394,8 +407,8 @@ fn is_waiting(ctx: &Context, p: &Partition) -> bool {
     p.log.leader().is_none()
         && p.log.is_member(&ctx.process)
         && !p.is_stopped
-        // The next two conditions leave out a replica that cannot vote now, or has no disk space for its next entries. It does
-        // not hear from a leader even if the partition has one.
+        // The next two conditions leave out a replica that cannot vote now, or has no disk space for its next
+        // entries. It does not hear from a leader even if the partition has one.
         && ctx.member(ctx.me.id).votes(Vote::Now)
         && !space::is_starved(ctx, p.id, &p.log)
         && ctx.has_quorum(&p.log, Vote::Now)
@@ -415,8 +428,9 @@ fn millis(ms: u16) -> Duration {
     Duration::from_millis(ms.into())
 }
 
-/// The figure to report for a measurement: the previous one, unless that is off by a quarter and by `NEGLIGIBLE` (invariant 2).
-/// For example, a reported 100 ms stays while the measurements are between 81 and 133 ms.
+/// The figure to report for a measurement: the previous one, unless that is off by a quarter and by
+/// `NEGLIGIBLE` (invariant 2). For example, a reported 100 ms stays while the measurements are between 81 and
+/// 133 ms.
 fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
     if measured.abs_diff(millis(reported_ms)) < NEGLIGIBLE.max(measured / 4) {
         reported_ms
@@ -427,8 +441,9 @@ fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
     }
 }
 
-/// The round trip within which this node reaches half of the nodes that hold replicas, itself included. Members that are down but
-/// may return count, so that a restart does not change it. Among five nodes, it is the round trip to the second nearest peer.
+/// The round trip within which this node reaches half of the nodes that hold replicas, itself included.
+/// Members that are down but may return count, so that a restart does not change it. Among five nodes, it is
+/// the round trip to the second nearest peer.
 fn distance(ctx: &Context) -> Option<Duration> {
     let mut all: Vec<Duration> =
         ctx.hash_ring().iter().filter_map(|(_, n)| ctx.members.get(n.id)?.distance()).collect();
@@ -445,8 +460,9 @@ fn shortest_distance(ctx: &Context) -> Option<Duration> {
 /// Whether this node keeps syncing, and a majority of the members is much faster at it.
 fn is_slow_to_sync(ctx: &Context) -> bool {
     let own = ctx.disk.usual_sync();
-    // A node that keeps syncing completes a sync about every `own`. After a longer pause, the measurement no longer counts. The
-    // allowed pause is well below `ONSET`, so that an old measurement cannot bring about the verdict while the disk is idle.
+    // A node that keeps syncing completes a sync about every `own`. After a longer pause, the measurement no
+    // longer counts. The allowed pause is well below `ONSET`, so that an old measurement cannot bring about
+    // the verdict while the disk is idle.
     let is_outdated = ctx.now.since(ctx.disk.synced_at()) > own + ONSET / 3;
     if own <= SLOW_SYNC_MARGIN || is_outdated {
         return false;
@@ -456,8 +472,9 @@ fn is_slow_to_sync(ctx: &Context) -> bool {
     faster.count() * 2 > reports.count()
 }
 
-/// The members to which this node's link is full. Two kinds of link are left out. One to a member that is down or catching up is
-/// expected to be full. If a single large write fills a link, a change of leader would only cause that write to be sent again.
+/// The members to which this node's link is full. Two kinds of link are left out. One to a member that is
+/// down or catching up is expected to be full. If a single large write fills a link, a change of leader would
+/// only cause that write to be sent again.
 fn own_full_links(ctx: &Context) -> Vec<NodeId> {
     let is_full = |id: &NodeId| ctx.is_link_full(*id) && !ctx.is_link_busy_with_one(*id);
     let caught_up = ctx.live_members().map(|m| m.node.id).filter(|id| !ctx.member(*id).is_catching_up);

@@ -37,7 +37,8 @@ impl Stalls {
     /// The part of `passed`, the interval that ends at `now`, that counts.
     pub(crate) fn credit(&mut self, now: Time, passed: Duration, is_late: bool) -> Duration {
         if !is_late {
-            // Only a probe timer that was met in time ends the run of late calls. An input before it is due proves nothing.
+            // Only a probe timer that was met in time ends the run of late calls. An input before it is due
+            // proves nothing.
             if self.probe.is_some_and(|at| at <= now) {
                 *self = Stalls::default();
             }

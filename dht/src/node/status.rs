@@ -51,8 +51,8 @@ impl FaultTolerance {
         //   is full                   no                              yes                              yes
         //   is late with a sync       no                              yes                              no
         //
-        // A member that is down, or whose disk has failed, is none of these. One durable member that does not vote now is
-        // enough to make the partition under-replicated.
+        // A member that is down, or whose disk has failed, is none of these. One durable member that does not
+        // vote now is enough to make the partition under-replicated.
         let is_durable_without_vote = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
         let count = |accepts: fn(MemberCondition) -> bool| {
             members.iter().filter(|id| accepts(ctx.member(**id))).count()
@@ -61,12 +61,14 @@ impl FaultTolerance {
         let voting = count(|m| m.votes(Vote::Eventually));
         let dead = count(|m| m.is_proved_dead);
         let quorum = members.len() / 2 + 1;
-        // A member that is *proved dead* can never vote again, so the others need not wait for it. For example, if one of two
-        // members is proved dead, the survivor is no majority, but can still reconfigure the partition.
+        // A member that is *proved dead* can never vote again, so the others need not wait for it. For
+        // example, if one of two members is proved dead, the survivor is no majority, but can still
+        // reconfigure the partition.
         let can_drop_dead = dead > 0 && dead < quorum && voting + dead == members.len();
         let is_available = voting >= quorum || can_drop_dead;
-        // `voting < wanted` alone would miss some cases, because silent memory-only members leave the hash ring. If two of three
-        // nodes are silent, `wanted` and `voting` are both 1, although the partition has lost its quorum.
+        // `voting < wanted` alone would miss some cases, because silent memory-only members leave the hash
+        // ring. If two of three nodes are silent, `wanted` and `voting` are both 1, although the partition
+        // has lost its quorum.
         let is_under_replicated =
             voting < wanted || !is_available || members.iter().any(is_durable_without_vote);
         FaultTolerance {
@@ -88,8 +90,9 @@ impl FaultTolerance {
                 // Enough members are up, but a partition without a leader is unavailable all the same.
                 FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
             } else if c.is_presumed && (has_all_claims || c.members.contains(&ctx.me.id)) {
-                // The members are a guess, and there is evidence against it. Either this node has every member's claims and none
-                // is for this partition, or the guess includes this node, which has no replica of it.
+                // The members are a guess, and there is evidence against it. Either this node has every
+                // member's claims and none is for this partition, or the guess includes this node, which has
+                // no replica of it.
                 FaultTolerance { tolerated: 0, under_replicated: 1, ..tolerance }
             } else {
                 tolerance
@@ -98,12 +101,13 @@ impl FaultTolerance {
         of_partitions.reduce(FaultTolerance::and).unwrap_or_default()
     }
 
-    /// Makes the result of `of_all` more cautious while claims are missing. Two other sources then give the number of partitions
-    /// that are `short` of replicas: the health report that each leader gossips, and `estimate_absences`.
+    /// Makes the result of `of_all` more cautious while claims are missing. Two other sources then give the
+    /// number of partitions that are `short` of replicas: the health report that each leader gossips, and
+    /// `estimate_absences`.
     fn correct_for_missing_claims(&mut self, ctx: &Context, configurations: &[Configuration]) {
         let mut short = 0;
-        // A leader reports how many of its partitions are short, and how many more members each of those can lose at least
-        // (`short_tolerates`).
+        // A leader reports how many of its partitions are short, and how many more members each of those can
+        // lose at least (`short_tolerates`).
         for (_, report) in health::reports(ctx).filter(|(_, h)| h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
             self.tolerated = self.tolerated.min(report.short_tolerates.into());
@@ -136,16 +140,20 @@ struct AbsenceEstimate {
     tolerated: usize,
 }
 
-/// Estimates how many partitions still wait for an absent member, for when claims are missing. `None` if none seems to.
+/// Estimates how many partitions still wait for an absent member, for when claims are missing. `None` if none
+/// seems to.
 ///
-/// Presumed members can hide such partitions. Each node times the grace period itself, so this node's target placement may
-/// already name a substitute while the leader still keeps the absent member. The substitute then gossips a lower count of
-/// replicas than `configurations` gives it, and this function adds up those differences.
+/// Presumed members can hide such partitions. Each node times the grace period itself, so this node's target
+/// placement may already name a substitute while the leader still keeps the absent member. The substitute
+/// then gossips a lower count of replicas than `configurations` gives it, and this function adds up those
+/// differences.
 ///
-/// For example, if 60 replicas are missing and two members are absent, at least 30 partitions wait, since each lacks at most two.
+/// For example, if 60 replicas are missing and two members are absent, at least 30 partitions wait, since
+/// each lacks at most two.
 fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<AbsenceEstimate> {
-    // `unmatched` starts as each member's gossiped count of replicas, and falls by one for each partition that lists the member.
-    // The counts are separate, so that a surplus replica at one member does not make up for one that another lacks.
+    // `unmatched` starts as each member's gossiped count of replicas, and falls by one for each partition
+    // that lists the member. The counts are separate, so that a surplus replica at one member does not make
+    // up for one that another lacks.
     let mut unmatched: BTreeMap<NodeId, u32> =
         ctx.members.in_ring().map(|m| (m.node.id, m.replicas)).collect();
     let mut missing_replicas: usize = 0;
@@ -168,8 +176,8 @@ fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<
     })
 }
 
-/// The number of dead members, durable or not, whose place no other node has taken. `alive` has the addresses of the members
-/// that are in the ring.
+/// The number of dead members, durable or not, whose place no other node has taken. `alive` has the addresses
+/// of the members that are in the ring.
 fn count_lost(ctx: &Context, alive: &[SocketAddr]) -> usize {
     // A memory-only member has been succeeded by a newer process at the same address.
     let has_successor = |m: &&MemberInfo| !m.node.id.is_durable() && alive.contains(&m.node.addr);
@@ -194,8 +202,8 @@ impl DhtNode {
         if !has_all_claims {
             tolerance.correct_for_missing_claims(ctx, configurations);
         }
-        // A replica stops after a violated invariant, and then does not vote. Its node has counted as healthy above, so its
-        // partition tolerates one failure less.
+        // A replica stops after a violated invariant, and then does not vote. Its node has counted as healthy
+        // above, so its partition tolerates one failure less.
         let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
         if stopped > 0 {
             tolerance.tolerated = tolerance.tolerated.saturating_sub(1);

@@ -17,7 +17,8 @@ use crate::stale::Components;
 use messages::api::Phase;
 use ring::Time;
 
-/// Declares [`Timer`] and `DhtNode::timers`. The latter is unrolled, because the driver calls it in every iteration.
+/// Declares [`Timer`] and `DhtNode::timers`. The latter is unrolled, because the driver calls it in every
+/// iteration.
 macro_rules! timers {
     ($($timer:ident,)*) => {
         /// The timer of one component.
@@ -41,8 +42,8 @@ macro_rules! timers {
 }
 
 timers! {
-    // Membership: failure detection, joining a ring, proving that a silent member is dead, exchanging versions, and waiting
-    // for the ring's feature level (the version of its command set) to be raised.
+    // Membership: failure detection, joining a ring, proving that a silent member is dead, exchanging
+    // versions, and waiting for the ring's feature level (the version of its command set) to be raised.
     Members,
     Joining,
     DeathProofs,
@@ -54,11 +55,13 @@ timers! {
     Routing,
     // This node's copies of partitions, and their Paxos logs.
     Replicas,
-    // Reads of many keys: snapshots of all partitions at one instant, queries by a filter, and reads of all partitions.
+    // Reads of many keys: snapshots of all partitions at one instant, queries by a filter, and reads of all
+    // partitions.
     Cuts,
     Finds,
     Sweeps,
-    // Freeing log and history when memory is short, and keeping the history of changes within its configured limits.
+    // Freeing log and history when memory is short, and keeping the history of changes within its configured
+    // limits.
     Reclaim,
     History,
     // Clients' operations on their way to the partitions' leaders.
@@ -70,7 +73,8 @@ timers! {
     // Coordinating transactions, and resolving the locks of those whose coordinator is gone.
     Transactions,
     TxRecovery,
-    // Diagnosis: one key's state in each replica, the comparison of replicas, and the list of all collections.
+    // Diagnosis: one key's state in each replica, the comparison of replicas, and the list of all
+    // collections.
     Inspections,
     Verifier,
     Listings,
@@ -80,7 +84,8 @@ timers! {
     // Reads without a quorum: measuring how far each replica may be behind, and serving the reads.
     Freshness,
     StaleReads,
-    // Operators' commands: reviving partitions without a quorum, raising the feature level, leaving the ring, and exiting.
+    // Operators' commands: reviving partitions without a quorum, raising the feature level, leaving the ring,
+    // and exiting.
     ForcedRecovery,
     Upgrade,
     Leaving,
@@ -115,7 +120,8 @@ impl DhtNode {
         }
     }
 
-    /// When a timer is due, if it is set. Each call has a constant argument, so inlining leaves one arm of the match.
+    /// When a timer is due, if it is set. Each call has a constant argument, so inlining leaves one arm of
+    /// the match.
     #[inline(always)]
     fn deadline(&self, timer: Timer) -> Option<Time> {
         let ctx = &self.ctx;
@@ -204,7 +210,8 @@ impl DhtNode {
             Timer::StaleReads => self.stale_reads.handle_timeout(Components { ctx, replicas, gateway }),
             Timer::ForcedRecovery => self.recovery.handle_timeout(ctx, replicas),
             Timer::Upgrade => self.upgrade.handle_timeout(ctx),
-            // Here and for `Stopping`, the `if` only saves calling `has_no_writes`, which searches the pending operations.
+            // Here and for `Stopping`, the `if` only saves calling `has_no_writes`, which searches the
+            // pending operations.
             Timer::Leaving => {
                 if ctx.phase == Phase::Leaving {
                     self.leaving.handle_timeout(ctx, replicas, has_no_writes());
@@ -215,7 +222,8 @@ impl DhtNode {
                     self.stopping.handle_timeout(ctx, replicas, &mut self.leaving, has_no_writes());
                 }
             }
-            // Being woken is all that this timer is for. `DhtNode::advance_clock` has already noted how late that was.
+            // Being woken is all that this timer is for. `DhtNode::advance_clock` has already noted how late
+            // that was.
             Timer::Stalls => {}
         }
     }

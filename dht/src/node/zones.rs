@@ -17,8 +17,8 @@ fn zone_of(ctx: &Context, node: NodeId) -> Option<&Zone> {
     ctx.present_profile(node)?.zone.as_ref()
 }
 
-/// How many zones a partition with `member_count` members tolerates, if only the `healthy` ones vote. `None` if the zone of one
-/// of those is unknown.
+/// How many zones a partition with `member_count` members tolerates, if only the `healthy` ones vote. `None`
+/// if the zone of one of those is unknown.
 fn tolerated_by_partition(
     ctx: &Context,
     healthy: impl Iterator<Item = NodeId>,
@@ -48,7 +48,8 @@ fn weakest(tolerances: impl Iterator<Item = Option<usize>>) -> Option<usize> {
     tolerances.min().flatten()
 }
 
-/// How many zones the ring tolerates once every partition has its members in this placement, and all of them are healthy.
+/// How many zones the ring tolerates once every partition has its members in this placement, and all of them
+/// are healthy.
 pub(super) fn tolerated_by(ctx: &Context, placement: &Placement) -> Option<usize> {
     weakest(ctx.partitions.all().map(|partition| {
         let members = placement.members(partition);
@@ -70,8 +71,8 @@ fn zones_of_live_holders(ctx: &Context) -> Vec<Option<&Zone>> {
     let mut zones: Vec<Option<&Zone>> =
         holders().filter(|id| ctx.member(*id).is_live()).map(|id| zone_of(ctx, id)).collect();
 
-    // Machines count as zones only if there are several, and no node names a zone. A ring on one machine cannot survive its
-    // loss, and a machine may be in any of the named zones.
+    // Machines count as zones only if there are several, and no node names a zone. A ring on one machine
+    // cannot survive its loss, and a machine may be in any of the named zones.
     let is_single_zone = holders().all(|id| zones.first() == Some(&zone_of(ctx, id)));
     let has_named_zone = zones.iter().flatten().any(|zone| !zone.is_machine());
     if is_single_zone || has_named_zone {
@@ -85,8 +86,8 @@ fn zones_of_live_holders(ctx: &Context) -> Vec<Option<&Zone>> {
 }
 
 impl DhtNode {
-    /// The report on zones. `tolerated_nodes` is the number of nodes that the ring can lose, which also bounds the number of
-    /// zones.
+    /// The report on zones. `tolerated_nodes` is the number of nodes that the ring can lose, which also
+    /// bounds the number of zones.
     pub(super) fn zone_status(&self, configurations: &[Configuration], tolerated_nodes: usize) -> ZoneStatus {
         let ctx = &self.ctx;
         let zones = zones_of_live_holders(ctx);

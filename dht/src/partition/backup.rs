@@ -69,8 +69,9 @@ impl Partition {
         self.queue_read_after(caller, ReadTarget::Pin(id), self.log.last())
     }
 
-    /// The second read of a cut, which also ends the hold. It replies with the log's present last index, once a quorum has
-    /// confirmed that this node still leads. No entry beyond that index can then have been decided before the read began.
+    /// The second read of a cut, which also ends the hold. It replies with the log's present last index, once
+    /// a quorum has confirmed that this node still leads. No entry beyond that index can then have been
+    /// decided before the read began.
     pub(super) fn confirm_pin(
         &mut self,
         ctx: &mut Context,
@@ -82,8 +83,9 @@ impl Partition {
         effect
     }
 
-    /// Postpones moves of this partition after a failed cut, because a move adds log entries even during a hold. The delay
-    /// outlasts the hold, so that no move, which takes several entries, begins between this round and the next.
+    /// Postpones moves of this partition after a failed cut, because a move adds log entries even during a
+    /// hold. The delay outlasts the hold, so that no move, which takes several entries, begins between this
+    /// round and the next.
     pub(crate) fn postpone_moves(&mut self, ctx: &Context, hold_until: Time) {
         self.pending.holds.moves_wait_until = hold_until + ctx.timeout(Timing::AdminReply);
     }
@@ -136,7 +138,8 @@ impl Partition {
         }
     }
 
-    /// A page of the data of a *standby*, a ring that is closed to clients while it applies another ring's backups.
+    /// A page of the data of a *standby*, a ring that is closed to clients while it applies another ring's
+    /// backups.
     pub(super) fn standby_page(&mut self, ctx: &Context, after: Option<&BackupPosition>) -> BackupOpResult {
         let page = self.records.standby_page(self.log.chosen(), after, ctx.config.snapshot_chunk_bytes_max);
         page.map_or(BackupOpResult::Lost, BackupOpResult::Page)

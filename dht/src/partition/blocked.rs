@@ -29,12 +29,14 @@ use store::{Command, Key, TxId, TxStatus};
 #[derive(Clone, Debug)]
 pub(super) struct KeyRead {
     pub(super) key: Key,
-    /// Whether the reply includes the position in the log at which the key was read, which a transaction's commit can use.
+    /// Whether the reply includes the position in the log at which the key was read, which a transaction's
+    /// commit can use.
     pub(super) wants_point: bool,
     /// Such a reply omits a value that is larger than this.
     pub(super) value_bytes_max: u64,
-    /// The start time of the reading transaction, if it is retrying after a conflict, and this read has therefore queued for the
-    /// key (see `reservations`). A lower value is older, and older transactions have priority.
+    /// The start time of the reading transaction, if it is retrying after a conflict, and this read has
+    /// therefore queued for the key (see `reservations`). A lower value is older, and older transactions have
+    /// priority.
     pub(super) started_us: Option<u64>,
 }
 
@@ -48,7 +50,8 @@ pub(super) struct BlockedRead {
 }
 
 impl Partition {
-    /// Answers a read that has passed its leadership check, unless that needs a decision which another partition has.
+    /// Answers a read that has passed its leadership check, unless that needs a decision which another
+    /// partition has.
     pub(super) fn read_key(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let state = self.records.lookup(&read.key);
         // A lock without a write leaves the value as it is, whatever its transaction decides.
@@ -71,19 +74,22 @@ impl Partition {
     /// Whether this leader is about to apply a transaction's writes, which it does only after the commit.
     fn is_committing(&self, tx: TxId) -> bool {
         let is_finish = |payload: &EntryPayload<Command>| matches!(payload, EntryPayload::Apply(command) if command.finished() == Some((tx, true)));
-        // The entry that releases the locks is either kept back to travel with the next entry, or proposed and not yet decided.
+        // The entry that releases the locks is either kept back to travel with the next entry, or proposed
+        // and not yet decided.
         self.has_deferred_finish(tx)
             || self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| is_finish(&entry.command))
     }
 
-    /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.
+    /// The result of a read, given the status of the transaction that has a write intent on the key, if there
+    /// is one.
     fn read_result(&self, read: &KeyRead, state: &store::KeyView<'_>, status: TxStatus) -> AttemptResult {
         let (version, value) = match (state.lock, state.record) {
             // The write is committed, although it is not installed yet.
             (Some(lock), _) if status == TxStatus::Committed && state.is_write_locked() => {
                 match lock.intent.value() {
                     Some(value) => (lock.version, Some(value.clone())),
-                    // A missing key reports the version of the partition's last removal, and this intent is a removal.
+                    // A missing key reports the version of the partition's last removal, and this intent is a
+                    // removal.
                     None => (state.removed.max(lock.version), None),
                 }
             }
@@ -102,8 +108,8 @@ impl Partition {
         }
     }
 
-    /// Notes that a watch waits for the release of the exclusive locks up to this index. It then counts as a blocked read, so
-    /// that it need not wait for a coordinator that has failed.
+    /// Notes that a watch waits for the release of the exclusive locks up to this index. It then counts as a
+    /// blocked read, so that it need not wait for a coordinator that has failed.
     pub(crate) fn await_unlock(&mut self, ctx: &mut Context, index: Index) {
         let version = self.records.version_at(index.min(self.log.chosen()));
         if version > self.pending.awaited_version {
@@ -119,8 +125,8 @@ impl Partition {
         locks.filter(move |(_, lock)| lock.version <= awaited).map(|(_, lock)| lock.tx)
     }
 
-    /// The transactions that keep a read waiting. The flag says whether one of those reads has reserved its key for an older
-    /// transaction, which may then have the blocker aborted.
+    /// The transactions that keep a read waiting. The flag says whether one of those reads has reserved its
+    /// key for an older transaction, which may then have the blocker aborted.
     pub(crate) fn blockers_of_reads(&self) -> BTreeMap<TxId, bool> {
         let mut blockers: BTreeMap<TxId, bool> = self.awaited_holders().map(|tx| (tx, false)).collect();
         let of_keys = self.pending.blocked.iter().map(|blocked| (&blocked.tx, blocked.read.started_us));
@@ -133,9 +139,10 @@ impl Partition {
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
     ///
-    /// `checked_at` is when the check began. The status `Aborted` answers no read: the decision partition also reports it for a
-    /// commit that it has forgotten, after all partitions had applied it. If this leader was deposed, it may still have the locks
-    /// of such a commit. So the reads wait until this partition's log has decided the release.
+    /// `checked_at` is when the check began. The status `Aborted` answers no read: the decision partition
+    /// also reports it for a commit that it has forgotten, after all partitions had applied it. If this
+    /// leader was deposed, it may still have the locks of such a commit. So the reads wait until this
+    /// partition's log has decided the release.
     pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
@@ -144,11 +151,12 @@ impl Partition {
         checked_at: Time,
     ) {
         if tx.partition == self.id && status == TxStatus::Committed {
-            // The conclusion replaces the intents here, with another version. Only a deposed leader can still have them.
+            // The conclusion replaces the intents here, with another version. Only a deposed leader can still
+            // have them.
             return;
         }
-        // While the transaction is pending, the old value is correct, but a caller that waits for locks wants the outcome. The
-        // status says nothing about a read that arrived after the check began.
+        // While the transaction is pending, the old value is correct, but a caller that waits for locks wants
+        // the outcome. The status says nothing about a read that arrived after the check began.
         let is_listing = self.records.is_listing(tx);
         let is_answerable = |blocked: &mut BlockedRead| {
             let tells_value = match status {
@@ -167,7 +175,8 @@ impl Partition {
                 self.read_key(ctx, caller, read);
             }
         }
-        // The outcome is known, so this leader releases the locks without waiting for the transaction's coordinator.
+        // The outcome is known, so this leader releases the locks without waiting for the transaction's
+        // coordinator.
         if status != TxStatus::Pending && self.log.is_leader() {
             let finish = if status == TxStatus::Committed {
                 Command::finish(tx, places)
@@ -178,9 +187,9 @@ impl Partition {
         }
     }
 
-    /// Answers the reads that waited for a transaction which has committed or has released its locks. The transaction held
-    /// those locks when the reads arrived, so the reads need no further leadership check, during which the next transaction
-    /// would block them again.
+    /// Answers the reads that waited for a transaction which has committed or has released its locks. The
+    /// transaction held those locks when the reads arrived, so the reads need no further leadership check,
+    /// during which the next transaction would block them again.
     pub(super) fn unblock_reads(&mut self, ctx: &mut Context, tx: TxId) {
         for blocked in self.pending.blocked.extract_if(.., |blocked| blocked.tx == tx).collect::<Vec<_>>() {
             self.read_key(ctx, blocked.caller, blocked.read);

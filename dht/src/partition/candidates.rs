@@ -89,8 +89,8 @@ impl CompiledFilter {
         })
     }
 
-    /// The sorted candidates of the index that has the fewest, whose name is added to `plan`. `None` if no index
-    /// fits the filter, or there are too many.
+    /// The sorted candidates of the index that has the fewest, whose name is added to `plan`. `None` if no
+    /// index fits the filter, or there are too many.
     pub(super) fn candidates(
         &mut self,
         ctx: &Context,
@@ -100,7 +100,8 @@ impl CompiledFilter {
         work_left: &mut usize,
     ) -> Option<Candidates> {
         self.get()?;
-        // Half of the allowed work is for the keys that the index lists, and half for those that it may not list.
+        // Half of the allowed work is for the keys that the index lists, and half for those that it may not
+        // list.
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = replica.indexes.covering(scan.collection(), &scan.span).filter_map(|index| {
             let ranges = self.lookup(&index.definition, scan).terms.as_deref()?;
@@ -126,8 +127,8 @@ impl CompiledFilter {
     }
 }
 
-/// The keys that `index` may not list under the value that the scan reads, or `None` if they are not known. If there
-/// are more than `visits_max`, the result is incomplete, but also longer than `visits_max`.
+/// The keys that `index` may not list under the value that the scan reads, or `None` if they are not known.
+/// If there are more than `visits_max`, the result is incomplete, but also longer than `visits_max`.
 pub(super) fn unlisted_keys(
     replica: &Partition,
     scan: &Scan,

@@ -49,8 +49,9 @@ impl Partition {
         caller.respond(ctx, result);
     }
 
-    /// Whether this is a follower that learns of decisions as soon as its leader does, and the leader can send checksums. With
-    /// a quorum of two at most, the leader's vote and its own show that an entry is decided.
+    /// Whether this is a follower that learns of decisions as soon as its leader does, and the leader can
+    /// send checksums. With a quorum of two at most, the leader's vote and its own show that an entry is
+    /// decided.
     #[inline]
     fn can_serve_follower_reads(&self, ctx: &Context) -> bool {
         !self.log.is_leader()
@@ -65,7 +66,8 @@ impl Partition {
         is_range && self.can_serve_follower_reads(ctx)
     }
 
-    /// Whether to serve a plain key by a follower read. That is worth it only if this replica has a large value for the key.
+    /// Whether to serve a plain key by a follower read. That is worth it only if this replica has a large
+    /// value for the key.
     #[inline]
     pub(crate) fn prefers_follower_key_read(&self, ctx: &Context, key: &Key) -> bool {
         // These conditions spare most reads the lookup.
@@ -76,8 +78,8 @@ impl Partition {
         value.is_some_and(|value| ctx.config.is_large(value.as_bytes().len()))
     }
 
-    /// The version alone is not enough. A restore keeps the backup's versions, so a replica that has missed one may have
-    /// other data under the same version.
+    /// The version alone is not enough. A restore keeps the backup's versions, so a replica that has missed
+    /// one may have other data under the same version.
     fn has_reached(&self, leader: &ResultChecksum) -> bool {
         let own = self.records.read_point(self.log.chosen());
         own.recovery_id == leader.point.recovery_id
@@ -85,7 +87,8 @@ impl Partition {
             && !self.records.is_restoring()
     }
 
-    /// The value of a plain key, if this replica has the one that the leader has read. That may be a write intent.
+    /// The value of a plain key, if this replica has the one that the leader has read. That may be a write
+    /// intent.
     pub(crate) fn checked_value(&self, key: &Key, leader: &ResultChecksum) -> Option<AttemptResult> {
         let record = self.records.lookup(key).record?;
         if !self.has_reached(leader) || record.version != leader.version {

@@ -42,7 +42,8 @@ use store::garbage::Garbage;
 use store::ttl::LeaseCheckpoint;
 use store::{Action, Command, Key, LeaseId, Records};
 
-/// The size of one round of expiries, and of one checkpoint entry. All partitions may propose one at the same time.
+/// The size of one round of expiries, and of one checkpoint entry. All partitions may propose one at the same
+/// time.
 const ROUND_BYTES_MAX: usize = 64 << 10;
 /// While a leadership check is pending, the timers are looked at this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,7 +55,8 @@ const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// What a leader knows about expiry during one term. All times are running times.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
-    /// Whether this term's timers have been started. `timers` can still be `None`, if there is nothing to time.
+    /// Whether this term's timers have been started. `timers` can still be `None`, if there is nothing to
+    /// time.
     is_started: bool,
     timers: Option<Box<ExpiryTimers>>,
     /// Whether a leadership check for due expiries or checkpoints is under way.
@@ -64,18 +66,18 @@ pub(super) struct Expiry {
     /// No leadership check begins before this.
     paused_until: Time,
     handover: Option<Handover>,
-    /// A large checkpoint takes several rounds, and `settle_timers` proposes all but the first. This is the last entry of the
-    /// latest such round. The next round waits until it is decided.
+    /// A large checkpoint takes several rounds, and `settle_timers` proposes all but the first. This is the
+    /// last entry of the latest such round. The next round waits until it is decided.
     checkpoint_index: Index,
     /// The last entry that has proposed the expiry of something that was overdue when this term began.
     overdue_index: Index,
-    /// The samples of revisions from this node's earlier terms, kept while it does not lead. Otherwise no sample would get old
-    /// enough if terms are shorter than `history_retention`.
+    /// The samples of revisions from this node's earlier terms, kept while it does not lead. Otherwise no
+    /// sample would get old enough if terms are shorter than `history_retention`.
     earlier_samples: EarlierSamples,
 }
 
-/// The checkpoints for a planned end of the term. A handover can take a while or fail, so its checkpoint is repeated whenever
-/// it has become too old.
+/// The checkpoints for a planned end of the term. A handover can take a while or fail, so its checkpoint is
+/// repeated whenever it has become too old.
 #[derive(Clone, Copy, Debug)]
 struct Handover {
     /// When the first and the latest checkpoint were proposed.
@@ -86,8 +88,8 @@ struct Handover {
 }
 
 impl Handover {
-    /// The age at which its latest checkpoint is repeated. It grows with the handover's duration, so that one which keeps
-    /// failing logs less and less often: after 8 s, every 2 s.
+    /// The age at which its latest checkpoint is repeated. It grows with the handover's duration, so that one
+    /// which keeps failing logs less and less often: after 8 s, every 2 s.
     fn checkpoint_age_max(&self, config: &Config) -> Duration {
         HANDOVER_AGE_MIN
             .max(self.last_checkpoint_at.since(self.first_checkpoint_at) / 4)
@@ -117,10 +119,11 @@ impl Expiry {
         self.timers.as_ref()?.remaining(ctx.running_time, records, expiring)
     }
 
-    /// Records the end of the leadership check that began at `began`. Returns for how long expiries should pause, if at all.
+    /// Records the end of the leadership check that began at `began`. Returns for how long expiries should
+    /// pause, if at all.
     ///
-    /// A slow check suggests that the quorum was briefly out of reach, so renewals may have been lost. In the pause, the
-    /// clients' nodes can repeat them.
+    /// A slow check suggests that the quorum was briefly out of reach, so renewals may have been lost. In the
+    /// pause, the clients' nodes can repeat them.
     fn end_check(&mut self, ctx: &Context, began: Time) -> Option<Duration> {
         self.is_checking = false;
         let is_slow = ctx.running_time.since(began) > ctx.timeout(Timing::ExpiryCheck);
@@ -137,7 +140,8 @@ fn round_bytes_max(config: &Config) -> usize {
     ROUND_BYTES_MAX.min(config.batch_bytes_max)
 }
 
-/// The compactions of the revisions that are older than `history_retention`, apart from those that a snapshot or a rule needs.
+/// The compactions of the revisions that are older than `history_retention`, apart from those that a snapshot
+/// or a rule needs.
 fn due_compactions(ctx: &Context, timers: &mut ExpiryTimers, records: &Records) -> Vec<Command> {
     let (now, retention) = (ctx.running_time, ctx.config.history_retention);
     let mut compactions = timers.compactions(now, records, retention);
@@ -146,8 +150,8 @@ fn due_compactions(ctx: &Context, timers: &mut ExpiryTimers, records: &Records) 
         if let Command::Compact { collection: name, first } = command
             && let Some(needed) = records.oldest_needed_revision(name).filter(|needed| *needed < *first)
         {
-            // The compaction stops there. The sample that made it due is used up, so a new one is taken, which brings another
-            // compaction one retention period later.
+            // The compaction stops there. The sample that made it due is used up, so a new one is taken,
+            // which brings another compaction one retention period later.
             let collection = records.collections().get(name);
             timers.sample_revision(now, name, collection.revision(), retention);
             *first = needed.max(collection.compacted());
@@ -165,7 +169,8 @@ impl Partition {
         self.start_timers(ctx);
     }
 
-    /// Starts the timers once a new leader has applied what its predecessors logged, checkpoints and renewals included.
+    /// Starts the timers once a new leader has applied what its predecessors logged, checkpoints and renewals
+    /// included.
     pub(super) fn start_timers(&mut self, ctx: &Context) {
         if self.expiry.is_started || !self.log.is_serving() || self.records.is_restoring() {
             return;
@@ -208,8 +213,9 @@ impl Partition {
         }
     }
 
-    /// The remaining TTL to store in a backup, for a key that had `version` and a TTL of `ttl_ms` at the backup's cut. It is
-    /// what is left now, when the key is read. The result may be too high, but is never too low.
+    /// The remaining TTL to store in a backup, for a key that had `version` and a TTL of `ttl_ms` at the
+    /// backup's cut. It is what is left now, when the key is read. The result may be too high, but is never
+    /// too low.
     pub(crate) fn pinned_ttl_ms(&self, ctx: &Context, key: &Key, version: Index, ttl_ms: u64) -> u64 {
         // The version that started the TTL. It is older than `version` if that write has kept the key's TTL.
         let started = self.records.pinned_ttl_start(key, version);
@@ -217,9 +223,9 @@ impl Partition {
         if is_running && let Some(left) = self.ttl(ctx, key) {
             return u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         }
-        // That TTL has no timer: it has ended since the cut, or the transaction that writes the key still has it locked. Its
-        // age is then estimated from the version that started it. The timers and the records each give a lower bound
-        // for that age, and the larger one is closer.
+        // That TTL has no timer: it has ended since the cut, or the transaction that writes the key still has
+        // it locked. Its age is then estimated from the version that started it. The timers and the records
+        // each give a lower bound for that age, and the larger one is closer.
         let age_ms =
             self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, started));
         ttl_ms.saturating_sub(age_ms.max(self.records.key_age_ms(ctx.running_time, started)))
@@ -234,7 +240,8 @@ impl Partition {
         has_timer.then(|| u64::try_from(left().as_micros().div_ceil(1000)).unwrap_or(u64::MAX))
     }
 
-    /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is proposed.
+    /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is
+    /// proposed.
     pub(super) fn lease_remaining(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<Duration> {
         match self.records.collections().get(name).lease(id) {
             Some(lease) => {
@@ -244,8 +251,9 @@ impl Partition {
         }
     }
 
-    /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged, which is 0 if
-    /// there is nothing to wait for. `is_logged` says that the renewal has already waited for that.
+    /// Restarts the timers of leases. Returns the index that must be applied before the renewal is
+    /// acknowledged, which is 0 if there is nothing to wait for. `is_logged` says that the renewal has
+    /// already waited for that.
     pub(super) fn renew(
         &mut self,
         ctx: &Context,
@@ -260,12 +268,14 @@ impl Partition {
         for (id, lease) in ids.iter().filter_map(|id| Some((*id, collection.lease(*id)?))) {
             let timers = self.expiry.timers(&ctx.config);
             let expiring = Expiring::Lease(name.clone(), id, lease.granted);
-            // A new leader starts its timers gradually. If this one is missing, `resume` starts it from the log's state.
+            // A new leader starts its timers gradually. If this one is missing, `resume` starts it from the
+            // log's state.
             timers.resume(ctx.running_time, &self.records, &expiring);
             awaited_index = awaited_index.max(timers.renewal_index(&expiring));
-            // A renewal is logged only if a checkpoint has a remaining time for its lease, in order to clear that time. For
-            // example, a checkpoint says that 2 s of 60 s are left. After a renewal, the next leader must not continue from 2
-            // s. Every renewal of a TTL lease is logged, because all replicas and the backups know its time of expiry.
+            // A renewal is logged only if a checkpoint has a remaining time for its lease, in order to clear
+            // that time. For example, a checkpoint says that 2 s of 60 s are left. After a renewal, the next
+            // leader must not continue from 2 s. Every renewal of a TTL lease is logged, because all replicas
+            // and the backups know its time of expiry.
             if timers.is_checkpointed(&expiring) || (id.is_for_ttl() && !is_logged) {
                 renewals_to_log.push(LeaseCheckpoint {
                     lease: id,
@@ -294,9 +304,9 @@ impl Partition {
         commands.into_iter().all(|command| self.propose_internal(command))
     }
 
-    /// The plain keys to which a command may give a TTL, with their new versions. The caller passes them to `start_ttls` after
-    /// it has applied the command. They are collected before that, because applying `FinishTx` removes the locks that name
-    /// them.
+    /// The plain keys to which a command may give a TTL, with their new versions. The caller passes them to
+    /// `start_ttls` after it has applied the command. They are collected before that, because applying
+    /// `FinishTx` removes the locks that name them.
     pub(super) fn ttl_writes(&self, index: Index, command: &Command) -> Vec<(Key, Index)> {
         if !self.expiry.is_started {
             return Vec::new();
@@ -336,7 +346,8 @@ impl Partition {
         }
     }
 
-    /// Starts the timers of the keys from `ttl_writes` that the command, which is now applied, has really written with a TTL.
+    /// Starts the timers of the keys from `ttl_writes` that the command, which is now applied, has really
+    /// written with a TTL.
     pub(super) fn start_ttls(&mut self, ctx: &Context, writes: Vec<(Key, Index)>) {
         for (key, version) in writes {
             if let Some((_, ttl_ms)) = self.records.expiring().get(&key).filter(|(v, _)| *v == version) {
@@ -346,8 +357,8 @@ impl Partition {
         }
     }
 
-    /// Follows up on an applied command that concerns a collection: starts the timers of new leases and restores, and compacts
-    /// a history that has grown too large.
+    /// Follows up on an applied command that concerns a collection: starts the timers of new leases and
+    /// restores, and compacts a history that has grown too large.
     pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
         if !self.expiry.is_started {
             return;
@@ -385,8 +396,8 @@ impl Partition {
         } else if let Some((collection, step)) = action.admin_step() {
             self.track_restore(ctx, index, collection, step);
         } else if action.restores_partition() && self.records.is_restoring() {
-            // A partition that is being restored is closed to clients, and has no timers. `start_timers` starts them when it
-            // opens.
+            // A partition that is being restored is closed to clients, and has no timers. `start_timers`
+            // starts them when it opens.
             self.expiry = Expiry::default();
         } else if matches!(action, Action::Restore { step: store::restore::RestoreStep::Reopen, .. }) {
             // The demotion has refused the expiries that were due, so their timers have to start again.
@@ -405,9 +416,9 @@ impl Partition {
         }
     }
 
-    /// Handles a step of restoring one collection from a backup, which loads a hidden (*staged*) copy and then swaps it in.
-    /// Each step of the loading restarts the timer that discards an abandoned copy. The last step starts the timers of the
-    /// restored leases.
+    /// Handles a step of restoring one collection from a backup, which loads a hidden (*staged*) copy and
+    /// then swaps it in. Each step of the loading restarts the timer that discards an abandoned copy. The
+    /// last step starts the timers of the restored leases.
     fn track_restore(&mut self, ctx: &Context, index: Index, name: &Key, step: &AdminStep) {
         let (records, timers) = (&self.records, self.expiry.timers(&ctx.config));
         // A restore is identified by the index of its first step, which each `Load` repeats.
@@ -429,8 +440,9 @@ impl Partition {
         }
     }
 
-    /// Checks the limits of a collection's history again after background work, such as storing the tombstones of a large
-    /// deletion, has added to it. Does nothing until that work is done, that is, until the collection is *settled*.
+    /// Checks the limits of a collection's history again after background work, such as storing the
+    /// tombstones of a large deletion, has added to it. Does nothing until that work is done, that is, until
+    /// the collection is *settled*.
     pub(super) fn limit_history(&mut self, ctx: &Context, name: &Key) {
         if self.expiry.is_started
             && self.log.is_serving()
@@ -461,8 +473,8 @@ impl Partition {
             && !self.pending.holds.is_active()
     }
 
-    /// Background work, bounded by `steps`: starts missing timers and removes stale ones, and proposes the next round of a
-    /// checkpoint once the last one is decided.
+    /// Background work, bounded by `steps`: starts missing timers and removes stale ones, and proposes the
+    /// next round of a checkpoint once the last one is decided.
     pub(super) fn settle_timers(&mut self, ctx: &Context, steps: &mut usize) {
         let is_round_due = self.is_checkpoint_round_due();
         let Some(timers) = &mut self.expiry.timers else { return };
@@ -477,8 +489,8 @@ impl Partition {
         }
     }
 
-    /// The number of timers that [`Partition::expire_due`] would have to look at now, with which the caller limits its work.
-    /// The "checks" in the name are these looks, and not leadership checks.
+    /// The number of timers that [`Partition::expire_due`] would have to look at now, with which the caller
+    /// limits its work. The "checks" in the name are these looks, and not leadership checks.
     pub(crate) fn due_checks(&self, ctx: &Context) -> usize {
         if self.expiry.is_checking {
             return 0;
@@ -486,8 +498,8 @@ impl Partition {
         self.expiry.timers.as_ref().map_or(0, |timers| timers.due_checks(ctx.running_time))
     }
 
-    /// Samples a collection's revision if the entry at `index` has changed it. Proposes a compaction if the history exceeds its
-    /// limits, but keeps the revisions that a snapshot or a rule needs.
+    /// Samples a collection's revision if the entry at `index` has changed it. Proposes a compaction if the
+    /// history exceeds its limits, but keeps the revisions that a snapshot or a rule needs.
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
         let (collection, config) = (self.records.collections().get(name), &ctx.config);
         // Such a collection has neither keys nor history.
@@ -504,8 +516,8 @@ impl Partition {
         }
         let needed = self.records.oldest_needed_revision(name).unwrap_or(Index::MAX);
         if collection.needs_purge() {
-            // A compaction only marks old versions as gone, and a *purge* then frees them batch by batch. Until then they count
-            // towards the limits, so the purge comes before any further compaction.
+            // A compaction only marks old versions as gone, and a *purge* then frees them batch by batch.
+            // Until then they count towards the limits, so the purge comes before any further compaction.
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
         } else if needed > collection.compacted()
             && let Some(first_within_limits) =
@@ -519,8 +531,8 @@ impl Partition {
         }
     }
 
-    /// When the node has to wake this partition next: for an expiry, a compaction, or the timeout of a waiting watch or of a
-    /// hold. `expire_due` handles all but the last.
+    /// When the node has to wake this partition next: for an expiry, a compaction, or the timeout of a
+    /// waiting watch or of a hold. `expire_due` handles all but the last.
     #[inline]
     pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
         let timer_due = self.expiry.timers.as_ref().and_then(|timers| {
@@ -537,8 +549,8 @@ impl Partition {
         timer_due.into_iter().chain(self.next_watch_timeout()).chain(self.pending.holds.next_deadline()).min()
     }
 
-    /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers the watches that have
-    /// waited too long for a change.
+    /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers the
+    /// watches that have waited too long for a change.
     pub(crate) fn expire_due(&mut self, ctx: &mut Context) {
         if !self.log.is_serving() {
             self.expiry.reset(&mut ctx.garbage);
@@ -548,7 +560,8 @@ impl Partition {
         let Some(timers) = &mut expiry.timers else { return };
         let compactions = due_compactions(ctx, timers, &self.records);
         let is_due = !expiry.is_checking && expiry.paused_until <= now && timers.is_due(now, &self.records);
-        // Empty timers are dropped, unless a backup may still ask for the ages of the keys that have expired since its cut.
+        // Empty timers are dropped, unless a backup may still ask for the ages of the keys that have expired
+        // since its cut.
         expiry.timers.take_if(|timers| timers.is_empty() && !self.records.has_backup_pins());
         if is_due {
             expiry.is_checking = true;
@@ -567,7 +580,8 @@ impl Partition {
             return;
         }
         if self.pending.holds.is_active() || self.has_deletion_backlog() {
-            // Expiries would only queue behind the hold, or add to the backlog of deletions, so they are checked again later.
+            // Expiries would only queue behind the hold, or add to the backlog of deletions, so they are
+            // checked again later.
             self.expiry.paused_until = ctx.running_time + POLL_INTERVAL;
             return;
         }
@@ -595,14 +609,16 @@ impl Partition {
         collections.unsettled().any(|name| collections.get(name).has_many_deletions())
     }
 
-    /// Logs the remaining times of all TTLs before a leadership transfer or a reconfiguration, either of which restarts the
-    /// timers. Returns whether the handover may go ahead. The caller repeats the call until then: usually the first call
-    /// proposes a checkpoint and returns false, and a later one finds it decided and returns true.
+    /// Logs the remaining times of all TTLs before a leadership transfer or a reconfiguration, either of
+    /// which restarts the timers. Returns whether the handover may go ahead. The caller repeats the call
+    /// until then: usually the first call proposes a checkpoint and returns false, and a later one finds it
+    /// decided and returns true.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context) -> bool {
         let now = ctx.running_time;
         let Some(handover) = self.expiry.handover else { return self.propose_handover_checkpoint(ctx) };
         let checkpoint_age = now.since(handover.last_checkpoint_at);
-        // The checkpoint has further rounds to propose. The handover waits for them, but only for a limited time.
+        // The checkpoint has further rounds to propose. The handover waits for them, but only for a limited
+        // time.
         if self.is_checkpointing() {
             return now.since(handover.first_checkpoint_at) >= HANDOVER_WAIT_MAX;
         }
@@ -618,7 +634,8 @@ impl Partition {
         self.propose_handover_checkpoint(ctx)
     }
 
-    /// Proposes a checkpoint of all TTLs, if it can. Returns whether the handover may go ahead without waiting for it.
+    /// Proposes a checkpoint of all TTLs, if it can. Returns whether the handover may go ahead without
+    /// waiting for it.
     fn propose_handover_checkpoint(&mut self, ctx: &Context) -> bool {
         let now = ctx.running_time;
         // A checkpoint would not be decided soon, so the handover does not wait for one.
@@ -637,7 +654,8 @@ impl Partition {
             last_checkpoint_at: now,
             index: self.log.last(),
         });
-        // A handover waits only for its first checkpoint. With a slow log, each one would be too old by the time it is decided.
+        // A handover waits only for its first checkpoint. With a slow log, each one would be too old by the
+        // time it is decided.
         ongoing.is_some()
     }
 }

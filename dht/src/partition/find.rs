@@ -70,7 +70,8 @@ impl Partition {
         ctx.find_turns.push_back(self.id);
     }
 
-    /// Runs the scan at the front of the queue until `work_left` is used up, and then replies or queues it again.
+    /// Runs the scan at the front of the queue until `work_left` is used up, and then replies or queues it
+    /// again.
     pub(crate) fn continue_find(&mut self, ctx: &mut Context, work_left: &mut usize) {
         let Some((caller, mut find)) = self.pending.finds.pop_front() else { return };
         // Clients may not see a partition while a backup is restored into it.

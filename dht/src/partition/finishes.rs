@@ -21,7 +21,8 @@ use ring::Time;
 use store::transaction::places::Places;
 use store::{Command, TxId};
 
-/// A finish that is not proposed yet. `caller` is the coordinator's request, which is answered once the entry is applied.
+/// A finish that is not proposed yet. `caller` is the coordinator's request, which is answered once the entry
+/// is applied.
 #[derive(Debug)]
 pub(super) struct DeferredFinish {
     pub(super) caller: AttemptCaller,
@@ -31,8 +32,8 @@ pub(super) struct DeferredFinish {
 }
 
 impl Partition {
-    /// Defers the finish of a committed transaction until `due`, unless something needs it sooner. Returns whether it is
-    /// deferred.
+    /// Defers the finish of a committed transaction until `due`, unless something needs it sooner. Returns
+    /// whether it is deferred.
     pub(crate) fn defer_finish(
         &mut self,
         ctx: &mut Context,
@@ -42,16 +43,19 @@ impl Partition {
     ) -> bool {
         // The finish is urgent if its sender says so, if it is traced, or if requests are queued for locks.
         let is_awaited = caller.waits_for_locks || caller.is_traced || self.pending.locks.len() > 0;
-        // A delay would prolong TTLs: a TTL starts when its intent is applied, and a locked key does not expire.
+        // A delay would prolong TTLs: a TTL starts when its intent is applied, and a locked key does not
+        // expire.
         let delays_ttl = !self.records.expiring().is_empty()
             || self.records.locks().any(|(_, lock)| lock.intent.ttl_ms().is_some());
-        // It must be possible to propose the finish at any moment (invariant 2). That is not so while a backup holds new
-        // entries back, a change of members has sealed the log, a restore runs, or the queue of requests is full.
+        // It must be possible to propose the finish at any moment (invariant 2). That is not so while a
+        // backup holds new entries back, a change of members has sealed the log, a restore runs, or the queue
+        // of requests is full.
         let is_log_open = !self.pending.holds.is_active()
             && !self.log.is_sealed()
             && !self.records.is_restoring()
             && self.waiting() < ctx.config.waiting_per_partition_max;
-        // With unsent entries, the finish can share their messages now. A repeated finish joins the one that is under way.
+        // With unsent entries, the finish can share their messages now. A repeated finish joins the one that
+        // is under way.
         if is_awaited || delays_ttl || !is_log_open || self.has_unsent || self.is_finishing(tx) {
             return false;
         }
@@ -82,8 +86,9 @@ impl Partition {
     }
 }
 
-/// Whether the deferred finishes must be proposed before this operation. These operations log nothing that would trigger that,
-/// and would otherwise report the locks of a committed transaction, or have to work around them.
+/// Whether the deferred finishes must be proposed before this operation. These operations log nothing that
+/// would trigger that, and would otherwise report the locks of a committed transaction, or have to work
+/// around them.
 pub(crate) fn sees_locks(op: &PartitionOp) -> bool {
     matches!(
         op,

@@ -36,8 +36,9 @@ pub(crate) struct Freshness {
     /// The answers to the open check: each member, with the index at which its votes end.
     reports: SmallVec<(NodeId, Index), 3>,
     latest: Option<Confirmation>,
-    /// An older confirmation, from before all of the replica's key locks. A lock's transaction may have committed in another
-    /// partition at any time since, so a locked key is only as fresh as a confirmation from before its lock.
+    /// An older confirmation, from before all of the replica's key locks. A lock's transaction may have
+    /// committed in another partition at any time since, so a locked key is only as fresh as a confirmation
+    /// from before its lock.
     before_locks: Option<Confirmation>,
 }
 
@@ -71,18 +72,20 @@ impl Partition {
         let freshness = &mut self.freshness;
         let Some(check) = freshness.open else { return };
         let Some(index) = self.log.decided_bound(&ctx.process, &freshness.reports) else { return };
-        // A lock has the version of the entry that took it, and `version_at` converts a log index into such a version.
+        // A lock has the version of the entry that took it, and `version_at` converts a log index into such a
+        // version.
         let first_lock = self.records.locks().map(|(_, lock)| lock.version).min().unwrap_or(Index::MAX);
         let previous = freshness.latest.replace(Confirmation { index, at: check.began });
-        // The replaced confirmation is kept if it precedes all locks. For example, the confirmations are at the entries 40, 45
-        // and 50, and entry 42 has locked a key. `before_locks` then stays at 40.
+        // The replaced confirmation is kept if it precedes all locks. For example, the confirmations are at
+        // the entries 40, 45 and 50, and entry 42 has locked a key. `before_locks` then stays at 40.
         if previous.is_some_and(|previous| self.records.version_at(previous.index) < first_lock) {
             freshness.before_locks = previous;
         }
         freshness.open = None;
     }
 
-    /// The age of this replica, or of a key that has a write lock with the version `lock`. `None` if no confirmation covers it.
+    /// The age of this replica, or of a key that has a write lock with the version `lock`. `None` if no
+    /// confirmation covers it.
     pub(crate) fn age(&mut self, ctx: &Context, lock: Option<Index>) -> Option<Duration> {
         self.conclude_check(ctx);
         // If this node is a quorum by itself, it needs no check to know that its replica is current.

@@ -22,8 +22,8 @@ use store::digest::{Digest, Listing};
 /// The latest slice that a leader has asked this replica for.
 #[derive(Debug, Default)]
 pub(crate) struct Hashing {
-    /// The log index at which the slice is to be hashed or listed. It is outside the box, because it is read for each applied
-    /// entry.
+    /// The log index at which the slice is to be hashed or listed. It is outside the box, because it is read
+    /// for each applied entry.
     due: Option<Index>,
     slice: Option<Box<RequestedSlice>>,
 }
@@ -35,8 +35,8 @@ struct RequestedSlice {
     from: Option<Box<DigestCursor>>,
     bytes_max: usize,
     digest: Option<Digest>,
-    /// Whether this leader has also asked for the first slice of a comparison. Installing a snapshot resets `Hashing`, so this
-    /// is false if the records were replaced in the middle of the comparison.
+    /// Whether this leader has also asked for the first slice of a comparison. Installing a snapshot resets
+    /// `Hashing`, so this is false if the records were replaced in the middle of the comparison.
     has_seen_first: bool,
     /// What the same leader wants listed before it judges the hashes.
     listing: Option<RequestedListing>,
@@ -60,8 +60,9 @@ impl Hashing {
         self.slice.as_ref().filter(|slice| slice.leader == leader && slice.round == round)?.digest.as_ref()
     }
 
-    /// Whether this replica has answered the last `round` of a comparison, and no snapshot has replaced its records since the
-    /// first. Only then does the comparison's result say anything about the present records.
+    /// Whether this replica has answered the last `round` of a comparison, and no snapshot has replaced its
+    /// records since the first. Only then does the comparison's result say anything about the present
+    /// records.
     pub(crate) fn was_compared_whole(&self, leader: NodeId, round: u64) -> bool {
         self.digest(leader, round).is_some() && self.slice.as_ref().is_some_and(|slice| slice.has_seen_first)
     }
@@ -73,7 +74,8 @@ impl Hashing {
         requested.result
     }
 
-    /// Where an interrupted comparison would continue, so that this replica can finish it if it becomes the leader.
+    /// Where an interrupted comparison would continue, so that this replica can finish it if it becomes the
+    /// leader.
     pub(crate) fn next_cursor(&self) -> Option<Box<DigestCursor>> {
         let slice = self.slice.as_ref()?;
         match &slice.digest {
@@ -89,7 +91,8 @@ impl Partition {
     pub(crate) fn request_hash(&mut self, leader: NodeId, round: u64, slice: StateSlice, bytes_max: usize) {
         let last = self.hashing.slice.as_ref().filter(|last| last.leader == leader);
         let is_repeated = last.is_some_and(|last| last.round >= round);
-        // A late request, or one from a deposed leader, would displace the slice that the present leader waits for.
+        // A late request, or one from a deposed leader, would displace the slice that the present leader
+        // waits for.
         if is_repeated || self.is_stopped || self.log.leader().is_none_or(|known| known.id != leader) {
             return;
         }
@@ -123,8 +126,8 @@ impl Partition {
         self.hash_if_due(self.log.chosen());
     }
 
-    /// Computes the requested hash or listing if its index is reached. It is called between two entries, when the records
-    /// result from exactly the entries up to `applied`.
+    /// Computes the requested hash or listing if its index is reached. It is called between two entries, when
+    /// the records result from exactly the entries up to `applied`.
     #[inline]
     pub(super) fn hash_if_due(&mut self, applied: Index) {
         let Some(due) = self.hashing.due.take_if(|due| *due <= applied) else { return };

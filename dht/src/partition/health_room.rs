@@ -37,16 +37,16 @@ use store::{Action, CollectionEdit, Key};
 const SERVICES: &[u8] = b"services";
 /// The room for one record: the output of a check, and its heartbeat with a lease.
 const RECORD_ROOM_BYTES: usize = 1 << 10;
-/// The fixed part of each collection's room. In the registry, it is for the records of the nodes that run checks. In
-/// `services`, it is for the instances that recover, which have no key there while they fail.
+/// The fixed part of each collection's room. In the registry, it is for the records of the nodes that run
+/// checks. In `services`, it is for the instances that recover, which have no key there while they fail.
 const BASE_ROOM_BYTES: usize = 256 << 10;
 /// The most that deletions add to the room, for the instances that fail and later recover.
 const FREED_BYTES_MAX: usize = 4 << 20;
 /// The most that a new state adds to a check, if JSON escapes all of its output.
 const STATE_BYTES_MAX: usize = 4 << 10;
 
-/// The sizes up to which a leader lets the registry and `services` grow in a full ring. Each is `None` until the first write to
-/// its collection in this leader's term.
+/// The sizes up to which a leader lets the registry and `services` grow in a full ring. Each is `None` until
+/// the first write to its collection in this leader's term.
 #[derive(Debug, Default)]
 pub(super) struct HealthLimits {
     registry: Option<usize>,
@@ -62,8 +62,8 @@ struct HealthLimit<'a> {
 }
 
 impl Partition {
-    /// The memory that this replica reserves for changes of health, which is 0 unless it has the registry. During a restore it
-    /// reserves none, so that the restored data can use all memory.
+    /// The memory that this replica reserves for changes of health, which is 0 unless it has the registry.
+    /// During a restore it reserves none, so that the restored data can use all memory.
     pub(crate) fn health_room_bytes(&self) -> usize {
         let records = self.records.collections().get(&Key::new(SERVICE_REGISTRY)).len();
         if self.records.is_restoring() { 0 } else { records * RECORD_ROOM_BYTES }
@@ -81,32 +81,35 @@ impl Partition {
         Some(HealthLimit { stored, renewed_bytes })
     }
 
-    /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none of the room.
+    /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none
+    /// of the room.
     #[inline]
     pub(crate) fn renew_health_room(&mut self, action: &Action, size_bytes: usize) {
-        // The collection's size does not include this write yet, nor the others that are proposed but not applied.
+        // The collection's size does not include this write yet, nor the others that are proposed but not
+        // applied.
         let undecided_bytes = self.proposed_bytes + size_bytes;
         if let Some((collection, edit)) = action.edit() {
-            // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit, or each deletion
-            // would grant the whole room again.
+            // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit,
+            // or each deletion would grant the whole room again.
             if let Some(HealthLimit { stored, renewed_bytes }) = self.health_limit(collection)
                 && (stored.is_none() || !edit.is_allowed_when_full())
             {
                 *stored = Some(renewed_bytes + undecided_bytes);
             }
         } else if action.admin_step().is_some() || action.restores_partition() {
-            // An operator's step on a whole collection, or a restore, can replace its contents. The next write sets the limits
-            // from the new sizes.
+            // An operator's step on a whole collection, or a restore, can replace its contents. The next
+            // write sets the limits from the new sizes.
             self.pending.health_limits = HealthLimits::default();
         }
     }
 
-    /// Decides on a write that a full ring would otherwise refuse. Returns `None` if the write may use its collection's room.
+    /// Decides on a write that a full ring would otherwise refuse. Returns `None` if the write may use its
+    /// collection's room.
     pub(crate) fn check_health_room(&mut self, action: &Action, size_bytes: usize) -> Option<Rejection> {
         let Some((name, edit)) = action.edit() else { return Some(Rejection::Full) };
         if action.adds_plain_data_to_edit() {
-            // This commit also adds keys outside the collection. They would never use up the room, which is measured by the
-            // collection's size.
+            // This commit also adds keys outside the collection. They would never use up the room, which is
+            // measured by the collection's size.
             return Some(Rejection::Full);
         }
         let is_serving = self.log.is_serving();
@@ -114,11 +117,12 @@ impl Partition {
             return Some(Rejection::Full);
         };
         if !is_serving {
-            // A new leader has yet to apply the last entries, so it does not know the collection's size. `Busy` is retried.
+            // A new leader has yet to apply the last entries, so it does not know the collection's size.
+            // `Busy` is retried.
             return Some(Rejection::Busy);
         }
-        // A leader without a limit sets its first one here. Deletions shrink the collection but not its limit, so they add to
-        // the room. The `min` lowers the limit once they have added `FREED_BYTES_MAX`.
+        // A leader without a limit sets its first one here. Deletions shrink the collection but not its
+        // limit, so they add to the room. The `min` lowers the limit once they have added `FREED_BYTES_MAX`.
         let bytes_max = stored.unwrap_or(renewed_bytes).min(renewed_bytes + FREED_BYTES_MAX);
         *stored = Some(bytes_max);
         let collection = self.records.collections().get(name);
@@ -128,8 +132,9 @@ impl Partition {
         {
             Some(Rejection::Full)
         } else {
-            // The write fits by itself. If it does not fit together with those that are proposed but not applied, it gets `Busy`
-            // and is retried, because they may turn out to replace values, and so to take none of the room.
+            // The write fits by itself. If it does not fit together with those that are proposed but not
+            // applied, it gets `Busy` and is retried, because they may turn out to replace values, and so to
+            // take none of the room.
             (size_bytes + self.proposed_bytes > free_bytes).then_some(Rejection::Busy)
         }
     }
@@ -150,10 +155,11 @@ fn is_registration(registry: &Collection, edit: &CollectionEdit) -> bool {
                 [b"catalog", b"service" | b"node", ..] => grows_beyond(0),
                 // Maintenance mode adds a check, but counts as a change of health.
                 [b"catalog", b"check", _, id] if is_maintenance(id) => false,
-                // These records hold a check's state (`check`, `report`) or say how to run it (`probe`). An existing one may
-                // grow by the size of a new state.
+                // These records hold a check's state (`check`, `report`) or say how to run it (`probe`). An
+                // existing one may grow by the size of a new state.
                 [b"catalog", b"check" | b"report", ..] | [b"probe", ..] => grows_beyond(STATE_BYTES_MAX),
-                // Other records, such as heartbeats, come and go with health. They may be created if they are small.
+                // Other records, such as heartbeats, come and go with health. They may be created if they are
+                // small.
                 _ => new_bytes > RECORD_ROOM_BYTES,
             }
         }

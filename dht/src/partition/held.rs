@@ -78,7 +78,8 @@ impl Partition {
         let mut young_from = None;
         if own_retention < Duration::from_millis(queue.rule().retention_ms)
             && let Some(old) = self.last_entry_older_than(ctx, own_retention)
-            // Otherwise the first young events were trimmed, and those that are left say nothing about that age.
+            // Otherwise the first young events were trimmed, and those that are left say nothing about that
+            // age.
             && old >= queue.floor().index
         {
             young_from = Some(queue.first_after(old).map_or(Index::MAX, |event| event.version));

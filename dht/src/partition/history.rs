@@ -23,10 +23,11 @@ use ring::to_u64;
 use store::history::{Event, HistoryStep, Loss, Queue, Scope, Trim};
 use store::{Command, CommandResult};
 
-/// Events may outlive their retention by one part in this many, which makes trims rare. With a retention of 80 s, a trim is due
-/// when the oldest event is 90 s old, and discards all that are older than 80 s.
+/// Events may outlive their retention by one part in this many, which makes trims rare. With a retention of
+/// 80 s, a trim is due when the oldest event is 90 s old, and discards all that are older than 80 s.
 const OVERDUE_DIVISOR: u32 = 8;
-/// The most events that one read looks at. A queue mixes the events of all its keys, so few of them may match.
+/// The most events that one read looks at. A queue mixes the events of all its keys, so few of them may
+/// match.
 const SEARCHED_EVENTS_MAX: usize = 16 << 10;
 
 fn milliseconds(duration: Duration) -> u64 {
@@ -52,7 +53,8 @@ impl Partition {
         }
     }
 
-    /// Starts the ages of events that came from a snapshot or from the disk, and forgets those of discarded ones.
+    /// Starts the ages of events that came from a snapshot or from the disk, and forgets those of discarded
+    /// ones.
     pub(crate) fn update_event_ages(&mut self, ctx: &Context) {
         self.note_events(ctx);
         let oldest = self.records.history().queues().iter().filter_map(Queue::oldest);
@@ -61,8 +63,8 @@ impl Partition {
 
     /// The step that this replica has to log now as the leader, if any.
     pub(crate) fn due_history_step(&self, ctx: &Context) -> Option<HistoryStep> {
-        // A new leader may not have applied all earlier entries yet. During a hold, a backup keeps new entries out of the log.
-        // And only one step may be undecided (see the invariant).
+        // A new leader may not have applied all earlier entries yet. During a hold, a backup keeps new
+        // entries out of the log. And only one step may be undecided (see the invariant).
         if !self.log.is_serving()
             || self.pending.holds.is_active()
             || self.pending.proposals.contains(&ProposalKey::History)
@@ -70,7 +72,8 @@ impl Partition {
             return None;
         }
         let (history, rules) = (self.records.history(), &ctx.history_rules);
-        // This node's copy of the rules can be older than the partition's, so only a higher revision is logged.
+        // This node's copy of the rules can be older than the partition's, so only a higher revision is
+        // logged.
         if rules.revision > history.revision() && !history.has_rules(&rules.all) {
             return Some(HistoryStep::SetRules(rules.clone()));
         }
@@ -93,7 +96,8 @@ impl Partition {
         self.propose(ctx, caller, Command::History(step));
     }
 
-    /// Handles a request at the leader. A read is queued until the leadership is confirmed, and `read_history` then answers it.
+    /// Handles a request at the leader. A read is queued until the leadership is confirmed, and
+    /// `read_history` then answers it.
     pub(super) fn handle_history(
         &mut self,
         ctx: &mut Context,
@@ -119,7 +123,8 @@ impl Partition {
         }
     }
 
-    /// Adds a transaction's place to the answer of the entry at `index`, if that is its lock request or its conclusion.
+    /// Adds a transaction's place to the answer of the entry at `index`, if that is its lock request or its
+    /// conclusion.
     pub(super) fn with_place(
         &self,
         ctx: &Context,
@@ -128,8 +133,8 @@ impl Partition {
         answer: CommandResult,
     ) -> CommandResult {
         let CommandResult::Evaluated(evaluated) = answer else { return answer };
-        // A repeated entry gets the result of the first. That of a lock request serves as the place too, because it still
-        // precedes the commit.
+        // A repeated entry gets the result of the first. That of a lock request serves as the place too,
+        // because it still precedes the commit.
         let is_place = evaluated.point.version == self.records.version_at(index)
             || matches!(command, Command::Execute { action, .. } if action.keeps_locks());
         if is_place && ctx.ring_has(Capability::WholeTransactions) {
@@ -165,24 +170,26 @@ impl Partition {
         }
     }
 
-    /// A page of one key's events, newest first, each with its age in milliseconds. `None` if no rule covers the key.
+    /// A page of one key's events, newest first, each with its age in milliseconds. `None` if no rule covers
+    /// the key.
     fn search_history(&self, ctx: &Context, query: &KeyEventsQuery) -> Option<KeyEvents> {
         let queue = self.records.history().queue(Scope::Keys, &query.key)?;
-        // The limit is checked before an entry's events are added, so the page can exceed it by a value of any size. A quarter
-        // of a message leaves room for that.
+        // The limit is checked before an entry's events are added, so the page can exceed it by a value of
+        // any size. A quarter of a message leaves room for that.
         let bytes_max = query.bytes_max.min(ctx.config.payload_bytes_max() / 4);
         let mut events: Vec<(Event, u64)> = Vec::new();
         let mut bytes = 0;
         let mut end = SearchEnd::Complete;
         // The log index of the last event that was looked at.
         let mut reached = Index::MAX;
-        // A trim can discard the events of single keys that fill most of a queue, so a key can have a floor of its own. Events
-        // below that floor may still exist, but some that followed them are missing, so the search ends there.
+        // A trim can discard the events of single keys that fill most of a queue, so a key can have a floor
+        // of its own. Events below that floor may still exist, but some that followed them are missing, so
+        // the search ends there.
         let floor = queue.floor_of(&query.key);
         let complete = queue.back_from(query.from).take_while(|event| event.index > floor.index);
         for (searched, event) in complete.enumerate() {
-            // A page ends only between two log entries, here and below. The events of one entry can have the same version, so
-            // the next page could not resume among them.
+            // A page ends only between two log entries, here and below. The events of one entry can have the
+            // same version, so the next page could not resume among them.
             if searched >= SEARCHED_EVENTS_MAX && event.index < reached {
                 end = SearchEnd::Paused(event.index);
                 break;

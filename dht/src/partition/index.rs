@@ -94,7 +94,8 @@ impl FieldIndex {
             && key.as_bytes().starts_with(self.definition.prefix.as_bytes())
     }
 
-    /// Whether the command that was just applied, with this `action` if it has one, has replaced the covered keys wholesale.
+    /// Whether the command that was just applied, with this `action` if it has one, has replaced the covered
+    /// keys wholesale.
     fn is_invalidated(&self, records: &Records, action: Option<&Action>) -> bool {
         if matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys()) {
             return true;
@@ -111,8 +112,8 @@ impl FieldIndex {
         self.waiting.iter().map(|waiting| &waiting.key)
     }
 
-    /// Indexes a key that was written, and subtracts the work from `steps`. `was_listed` says that the index is known to have
-    /// all terms of `previous`, so that the unchanged ones need not be inserted again.
+    /// Indexes a key that was written, and subtracts the work from `steps`. `was_listed` says that the index
+    /// is known to have all terms of `previous`, so that the unchanged ones need not be inserted again.
     fn update(
         &mut self,
         records: &Records,
@@ -135,8 +136,8 @@ impl FieldIndex {
         garbage.add(self.waiting.into_iter());
     }
 
-    /// Replaces the entries for a key's previous value with those for its current one. Returns the work that this took.
-    /// `was_listed` is as in `update`.
+    /// Replaces the entries for a key's previous value with those for its current one. Returns the work that
+    /// this took. `was_listed` is as in `update`.
     fn replace_terms(
         &mut self,
         key: &Key,
@@ -201,12 +202,13 @@ impl FieldIndex {
         None
     }
 
-    /// The unread keys of a scan that have a term in one of the ranges. `visits_max` limits the entries that are read:
+    /// The unread keys of a scan that have a term in one of the ranges. `visits_max` limits the entries that
+    /// are read:
     ///
-    /// - The keys of a single term, as for `city == "Oslo"`, are in order, so the first of them are enough for a page of
-    ///   results. The rest are cut off at `Candidates::end`.
-    /// - The keys of several terms, as for `age > 30`, are not in order, so all are needed. If such ranges together exceed the
-    ///   limit, the result is `None`.
+    /// - The keys of a single term, as for `city == "Oslo"`, are in order, so the first of them are enough
+    ///   for a page of results. The rest are cut off at `Candidates::end`.
+    /// - The keys of several terms, as for `age > 30`, are not in order, so all are needed. If such ranges
+    ///   together exceed the limit, the result is `None`.
     pub(super) fn candidates(
         &self,
         ranges: &[TermRange],
@@ -254,7 +256,8 @@ impl FieldIndex {
         entries.map(move |(term, key)| (term.as_bytes().get(fixed_bytes..).unwrap_or_default(), key))
     }
 
-    /// Adds the first `keys_max` unread keys that have a term. If there are more, `found` ends before the next one.
+    /// Adds the first `keys_max` unread keys that have a term. If there are more, `found` ends before the
+    /// next one.
     fn collect_term(&self, term: &Key, scan: &Scan, keys_max: usize, found: &mut Candidates) {
         let Scan { span, is_reversed, .. } = scan;
         let first = (term.clone(), span.from.clone());
@@ -321,7 +324,8 @@ impl Indexes {
         })
     }
 
-    /// Applies a command to the records, and indexes the keys that it has written until the steps are used up.
+    /// Applies a command to the records, and indexes the keys that it has written until the steps are used
+    /// up.
     #[inline]
     pub(super) fn apply(
         &mut self,
@@ -344,8 +348,8 @@ impl Indexes {
         self.all.is_empty()
     }
 
-    /// Indexes the keys that the records report as written. A key waits instead if no steps are left, or if earlier keys are
-    /// waiting.
+    /// Indexes the keys that the records report as written. A key waits instead if no steps are left, or if
+    /// earlier keys are waiting.
     pub(super) fn follow(&mut self, records: &mut Records, steps: &mut usize) {
         for change in records.take_replaced() {
             let covering =
@@ -364,8 +368,8 @@ impl Indexes {
         }
     }
 
-    /// Drops the indexes whose keys a command has replaced wholesale, as a restore or the deletion of a collection does. The
-    /// records do not report such keys one by one.
+    /// Drops the indexes whose keys a command has replaced wholesale, as a restore or the deletion of a
+    /// collection does. The records do not report such keys one by one.
     fn drop_invalidated(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
         let invalidated = self.all.extract_if(.., |index| index.is_invalidated(records, action));

@@ -17,8 +17,9 @@ use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::key::RESERVED;
 use store::{Action, Key};
 
-/// The prefix of the names of one collection's items: the byte `RESERVED`, which begins no client's key, and a hash of the
-/// collection's name. An item's name is this prefix and its key, so a range of keys maps to a range of names.
+/// The prefix of the names of one collection's items: the byte `RESERVED`, which begins no client's key, and
+/// a hash of the collection's name. An item's name is this prefix and its key, so a range of keys maps to a
+/// range of names.
 struct Prefix(Vec<u8>);
 
 impl Prefix {
@@ -41,7 +42,8 @@ impl Prefix {
         KeyRange { from: self.name(&span.from), until }
     }
 
-    /// Adds the names that a transaction may write. Both branches count, because it is not yet known which one runs.
+    /// Adds the names that a transaction may write. Both branches count, because it is not yet known which
+    /// one runs.
     fn add_written(&self, txn: &Txn, names: &mut Vec<KeyRange>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
@@ -56,10 +58,12 @@ impl Prefix {
 }
 
 impl Partition {
-    /// The names of the items that an action may write. It has to wait while older transactions have reserved any of them.
+    /// The names of the items that an action may write. It has to wait while older transactions have reserved
+    /// any of them.
     pub(super) fn written_names(&self, ctx: &Context, action: &Action) -> Vec<KeyRange> {
         let mut names = Vec::new();
-        // The edit comes either alone (`Action::Edit`) or as part of a commit. Only the former can be the release of a lock.
+        // The edit comes either alone (`Action::Edit`) or as part of a commit. Only the former can be the
+        // release of a lock.
         if let Some((collection, edit)) = action.edit()
             && let Some(txn) = edit.txn()
             && !(matches!(action, Action::Edit { .. }) && self.only_deletes_a_leased_key(collection, txn))
@@ -69,15 +73,17 @@ impl Partition {
         names
     }
 
-    /// Whether a transaction only deletes one key that has a lease, which is how a client releases an etcd-style lock. Such a
-    /// deletion need not wait for reservations, because the key could also vanish at any time with its lease.
+    /// Whether a transaction only deletes one key that has a lease, which is how a client releases an
+    /// etcd-style lock. Such a deletion need not wait for reservations, because the key could also vanish at
+    /// any time with its lease.
     fn only_deletes_a_leased_key(&self, collection: &Key, txn: &Txn) -> bool {
         let [Op::Delete { span, .. }] = &txn.success[..] else { return false };
         span.until == RangeEnd::SingleKey && self.records.collections().get(collection).has_lease(&span.from)
     }
 
-    /// Begins the read of a point. If it names keys, reserves as many of them as the limit on reservations allows. The read's
-    /// `extra_retention` is only passed on: it asks the leader to remember the ids of commits for longer.
+    /// Begins the read of a point. If it names keys, reserves as many of them as the limit on reservations
+    /// allows. The read's `extra_retention` is only passed on: it asks the leader to remember the ids of
+    /// commits for longer.
     pub(super) fn read_point(
         &mut self,
         ctx: &mut Context,
@@ -88,7 +94,8 @@ impl Partition {
         let Some(ItemReservation { collection, keys, turn }) = reservation else {
             return self.handle_read(ctx, caller, ReadTarget::Point(extra_retention));
         };
-        // The ages of transactions come from a logical clock, which advances to the latest time that the leader has seen.
+        // The ages of transactions come from a logical clock, which advances to the latest time that the
+        // leader has seen.
         self.pending.locks.raise_clock(turn.clock_us);
         let prefix = Prefix::of(ctx, &collection);
         let mut names: Vec<Key> = keys.iter().map(|key| prefix.name(key)).collect();
@@ -99,11 +106,11 @@ impl Partition {
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
     }
 
-    /// Whether an action is a commit that has read keys or ranges of its collection which have changed since. Such a commit is
-    /// going to be refused, so it need not wait for reservations.
+    /// Whether an action is a commit that has read keys or ranges of its collection which have changed since.
+    /// Such a commit is going to be refused, so it need not wait for reservations.
     pub(super) fn has_outdated_reads(&self, action: &Action) -> bool {
-        // `ConcludeOnce` is the commit that can have a `part` in a collection. That lists the revision at which each key was read,
-        // or 0 if it was absent.
+        // `ConcludeOnce` is the commit that can have a `part` in a collection. That lists the revision at
+        // which each key was read, or 0 if it was absent.
         let Action::ConcludeOnce(conclusion) = action else { return false };
         let Some(part) = &conclusion.collection else { return false };
         let collection = self.records.collections().get(&part.name);

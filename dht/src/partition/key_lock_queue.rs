@@ -56,15 +56,16 @@ struct LockRequest {
     caller: AttemptCaller,
     seq: SessionSeq,
     action: Action,
-    /// The *items*, which are keys of a collection, that it writes. They have no locks, but can be reserved. The table of
-    /// reservations gives each item a name of its own, and these are ranges of such names.
+    /// The *items*, which are keys of a collection, that it writes. They have no locks, but can be reserved.
+    /// The table of reservations gives each item a name of its own, and these are ranges of such names.
     written_items: Vec<KeyRange>,
     seniority: Seniority,
     /// When it first arrived.
     arrived_at: Time,
     /// When its gateway last asked for it.
     renewed_at: Time,
-    /// Set if it only keeps the place of the waiting joint commit with this number. It is then never proposed or answered.
+    /// Set if it only keeps the place of the waiting joint commit with this number. It is then never proposed
+    /// or answered.
     claim: Option<u64>,
 }
 
@@ -92,7 +93,8 @@ pub(super) struct LockQueue {
     proposed: Vec<(ProposalKey, ProposedLocks)>,
     /// The latest time of the logical clock that this leader has seen.
     clock_us: u64,
-    /// Whether nothing has happened that could let a waiting joint commit proceed, since those were last tried.
+    /// Whether nothing has happened that could let a waiting joint commit proceed, since those were last
+    /// tried.
     are_claims_asleep: bool,
 }
 
@@ -127,15 +129,17 @@ impl LockQueue {
         Some(position)
     }
 
-    /// Takes out the waiting request that this attempt repeats, if there is one. Attempts are numbered from 1 and may arrive out
-    /// of order. The one with the higher number becomes the request's `caller`, which gets the answer.
+    /// Takes out the waiting request that this attempt repeats, if there is one. Attempts are numbered from 1
+    /// and may arrive out of order. The one with the higher number becomes the request's `caller`, which gets
+    /// the answer.
     fn take_repeated(&mut self, ctx: &mut Context, caller: AttemptCaller) -> Option<LockRequest> {
         if caller.attempt <= 1 {
             return None;
         }
         let position = self.renew(ctx.now, caller)?;
         let mut request = self.waiting.remove(position);
-        // An attempt without an answer might have been applied, for all that the gateway knows. So the earlier one is rejected.
+        // An attempt without an answer might have been applied, for all that the gateway knows. So the
+        // earlier one is rejected.
         let busy = AttemptResult::Rejected(Rejection::Busy);
         match caller.attempt.cmp(&request.caller.attempt) {
             Ordering::Greater => {
@@ -177,7 +181,8 @@ impl LockQueue {
         self.proposed.iter().flat_map(|(_, locks)| locks).map(|(key, mode)| (key, *mode))
     }
 
-    /// Whether an undecided entry, or a request before `position` in the queue, claims a lock that excludes this one.
+    /// Whether an undecided entry, or a request before `position` in the queue, claims a lock that excludes
+    /// this one.
     fn is_claimed_before(&self, position: usize, key: &Key, mode: LockMode) -> bool {
         let older = self.waiting[..position].iter().flat_map(|other| other.action.locks());
         let mut claims = self.proposed_locks().chain(older);
@@ -219,8 +224,9 @@ impl Partition {
         self.grant_or_enqueue(ctx, request)
     }
 
-    /// Whether an action is proposed without a look at the queue. A step of a commit never is, because `grant` has to put
-    /// the leader's clock into its entry. Only such a step has `accesses`: its keys, and its transaction's start and clock.
+    /// Whether an action is proposed without a look at the queue. A step of a commit never is, because
+    /// `grant` has to put the leader's clock into its entry. Only such a step has `accesses`: its keys, and
+    /// its transaction's start and clock.
     fn skips_lock_queue(&self, ctx: &Context, action: &Action, written_items: &[KeyRange]) -> bool {
         let queue = &self.pending.locks;
         let is_idle = queue.waiting.is_empty()
@@ -234,8 +240,9 @@ impl Partition {
         (is_idle && writes_one_key) || has_nothing_to_wait_for
     }
 
-    /// Returns an arriving action's rank in the queue. First it raises this leader's logical clock to the times of the applied
-    /// entries and of the action, and passes the result to `ctx.tx_clock`, the clock of the whole node.
+    /// Returns an arriving action's rank in the queue. First it raises this leader's logical clock to the
+    /// times of the applied entries and of the action, and passes the result to `ctx.tx_clock`, the clock of
+    /// the whole node.
     fn assign_seniority(&mut self, ctx: &mut Context, action: &Action) -> Seniority {
         let queue = &mut self.pending.locks;
         let accesses = action.accesses();
@@ -247,7 +254,8 @@ impl Partition {
         Seniority { started_us, tx: action.lock_holder() }
     }
 
-    /// Proposes an arriving request if nothing is in its way. Otherwise queues it, or rejects the attempt of `caller`.
+    /// Proposes an arriving request if nothing is in its way. Otherwise queues it, or rejects the attempt of
+    /// `caller`.
     fn grant_or_enqueue(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let (queue, caller) = (&self.pending.locks, request.caller);
         let position = queue.waiting.partition_point(|other| other.seniority <= request.seniority);
@@ -255,11 +263,13 @@ impl Partition {
             return self.grant(ctx, request);
         }
         if request.action.edit().is_some() && queue.edit_bytes() >= ctx.config.undecided_bytes_max {
-            // The waiting writes to collections may all be proposed at once, so they share the limit on undecided bytes.
+            // The waiting writes to collections may all be proposed at once, so they share the limit on
+            // undecided bytes.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         } else if caller.waits_for_locks {
             self.pending.locks.waiting.insert(position, request);
-            // This has transaction recovery look at the partition, since it may have to abort a holder (invariant 1).
+            // This has transaction recovery look at the partition, since it may have to abort a holder
+            // (invariant 1).
             ctx.lock_waits.push(self.id);
         } else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
@@ -267,8 +277,8 @@ impl Partition {
         AttemptEffect::Nothing
     }
 
-    /// Whether this write is new to its *session*, in which a gateway numbers its writes. Otherwise the session would answer it
-    /// from its cache of results, or refuse it.
+    /// Whether this write is new to its *session*, in which a gateway numbers its writes. Otherwise the
+    /// session would answer it from its cache of results, or refuse it.
     fn is_unapplied(&self, seq: SessionSeq) -> bool {
         self.records
             .sessions()
@@ -276,8 +286,8 @@ impl Partition {
             .is_some_and(|session| seq.seq > session.acked_up_to && !session.has_result(seq.seq))
     }
 
-    /// Whether the entry that opens this operation's session is still undecided. A gateway may send writes right behind that
-    /// entry. They are new, although `is_unapplied` finds no session for them.
+    /// Whether the entry that opens this operation's session is still undecided. A gateway may send writes
+    /// right behind that entry. They are new, although `is_unapplied` finds no session for them.
     fn is_opening(&self, seq: SessionSeq) -> bool {
         self.records.sessions().get(seq.session).is_none()
             && self.log.undecided().any(|(_, entry)| {
@@ -286,8 +296,9 @@ impl Partition {
             })
     }
 
-    /// Answers with a conflict, without a log entry, if keys that the request has read were overwritten since. Returns whether
-    /// it has. A repetition of an applied request is exempt, because it must get its first result.
+    /// Answers with a conflict, without a log entry, if keys that the request has read were overwritten
+    /// since. Returns whether it has. A repetition of an applied request is exempt, because it must get its
+    /// first result.
     fn answer_if_overwritten(&self, ctx: &mut Context, request: &LockRequest) -> bool {
         let keys = self.records.overwritten_keys(&request.action, self.log.chosen());
         let is_conflict = !keys.is_empty() && self.is_unapplied(request.seq);
@@ -297,18 +308,20 @@ impl Partition {
         is_conflict
     }
 
-    /// The holders that would still block a lock when a new entry is applied. One that `is_finishing` does not count, because
-    /// its release precedes that entry in the log.
+    /// The holders that would still block a lock when a new entry is applied. One that `is_finishing` does
+    /// not count, because its release precedes that entry in the log.
     fn lasting_blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> {
         self.records.blockers(key, mode).filter(|tx| !self.is_finishing(*tx))
     }
 
-    /// Whether the entry that releases this transaction's locks is proposed, or is held back to be proposed later.
+    /// Whether the entry that releases this transaction's locks is proposed, or is held back to be proposed
+    /// later.
     pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
         self.pending.proposals.contains(&ProposalKey::FinishTx(tx)) || self.has_deferred_finish(tx)
     }
 
-    /// Whether a write waits in this queue, a read or a watch waits for a locked key (`pending.blocked`), or any key is reserved.
+    /// Whether a write waits in this queue, a read or a watch waits for a locked key (`pending.blocked`), or
+    /// any key is reserved.
     pub(crate) fn has_lock_waits(&self) -> bool {
         !self.pending.locks.waiting.is_empty()
             || !self.pending.blocked.is_empty()
@@ -317,7 +330,8 @@ impl Partition {
             || self.awaited_holders().next().is_some()
     }
 
-    /// Whether a holder, a claim or an older reservation stands in a request's way. `is_claimed` tests for a claim.
+    /// Whether a holder, a claim or an older reservation stands in a request's way. `is_claimed` tests for a
+    /// claim.
     fn must_wait(
         &self,
         ctx: &Context,
@@ -325,11 +339,13 @@ impl Partition {
         is_claimed: impl Fn(&Key, LockMode) -> bool,
     ) -> bool {
         let is_blocked = self.awaits_plain_key(ctx, request, is_claimed) || self.awaits_item(ctx, request);
-        // A request that its session will answer from the cache or refuse takes no locks, so it need not wait.
+        // A request that its session will answer from the cache or refuse takes no locks, so it need not
+        // wait.
         is_blocked && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
     }
 
-    /// Whether one of the plain keys that a request has to lock is held, claimed, or reserved by an older transaction.
+    /// Whether one of the plain keys that a request has to lock is held, claimed, or reserved by an older
+    /// transaction.
     fn awaits_plain_key(
         &self,
         ctx: &Context,
@@ -347,8 +363,8 @@ impl Partition {
         })
     }
 
-    /// Whether all claims on a key come from requests behind a long turn. Those wait for its end, and a single write or a shared
-    /// lock that waited behind them could fail meanwhile.
+    /// Whether all claims on a key come from requests behind a long turn. Those wait for its end, and a
+    /// single write or a shared lock that waited behind them could fail meanwhile.
     fn passes_claims(&self, ctx: &Context, request: &LockRequest, key: &Key, mode: LockMode) -> bool {
         let queue = &self.pending.locks;
         let Some(turn_us) = self.pending.reservations.long_turn(ctx, key, request.seniority.started_us)
@@ -362,20 +378,21 @@ impl Partition {
     /// Whether a request has to wait because an older transaction has reserved an item that it writes.
     fn awaits_item(&self, ctx: &Context, request: &LockRequest) -> bool {
         let is_item_reserved = |names| self.pending.reservations.delays_in(ctx, names, request.as_write(ctx));
-        // A commit whose reads are outdated will be refused and writes nothing, so it cannot harm the transaction that has
-        // reserved the key. It need not wait, which lets its retry queue up sooner.
+        // A commit whose reads are outdated will be refused and writes nothing, so it cannot harm the
+        // transaction that has reserved the key. It need not wait, which lets its retry queue up sooner.
         request.written_items.iter().any(is_item_reserved) && !self.has_outdated_reads(&request.action)
     }
 
-    /// Proposes a request that need not wait any longer, and records the locks that its entry will take as claims.
+    /// Proposes a request that need not wait any longer, and records the locks that its entry will take as
+    /// claims.
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let LockRequest { caller, seq, mut action, .. } = request;
-        // The entry carries the present time of the logical clock to the replicas and to the node that runs the transaction, so
-        // that their clocks catch up. Otherwise requests from nodes with slower clocks would keep looking older, and overtake
-        // one from a node with a faster clock.
+        // The entry carries the present time of the logical clock to the replicas and to the node that runs
+        // the transaction, so that their clocks catch up. Otherwise requests from nodes with slower clocks
+        // would keep looking older, and overtake one from a node with a faster clock.
         action.raise_clock(self.pending.locks.clock_us.max(ctx.tx_clock.next_us(ctx.now)));
-        // Only the first phase of a commit keeps its locks. Any other action releases them within its own entry, so no later
-        // request has to wait for them.
+        // Only the first phase of a commit keeps its locks. Any other action releases them within its own
+        // entry, so no later request has to wait for them.
         let locks: ProposedLocks = if action.keeps_locks() {
             action.locks().map(|(key, mode)| (key.clone(), mode)).collect()
         } else {
@@ -388,8 +405,8 @@ impl Partition {
         effect
     }
 
-    /// Proposes the release of a transaction's locks, and right behind it the requests that have waited for them, so that one
-    /// round of Paxos decides all of those entries.
+    /// Proposes the release of a transaction's locks, and right behind it the requests that have waited for
+    /// them, so that one round of Paxos decides all of those entries.
     pub(super) fn finish_tx(
         &mut self,
         ctx: &mut Context,
@@ -399,7 +416,8 @@ impl Partition {
         let finished = finish.finished();
         let effect = self.propose(ctx, caller, finish);
         if effect == AttemptEffect::Proposed {
-            // The transaction's new values are now final, so the reads that waited for its outcome can be answered.
+            // The transaction's new values are now final, so the reads that waited for its outcome can be
+            // answered.
             if let Some((tx, true)) = finished {
                 self.unblock_reads(ctx, tx);
             }
@@ -408,8 +426,8 @@ impl Partition {
         effect
     }
 
-    /// Proposes the waiting requests whose keys have become free, the oldest first. `begin_turns` then answers the reads of
-    /// retried transactions that have waited to reserve those keys.
+    /// Proposes the waiting requests whose keys have become free, the oldest first. `begin_turns` then
+    /// answers the reads of retried transactions that have waited to reserve those keys.
     pub(crate) fn grant_locks(&mut self, ctx: &mut Context) {
         self.pending.locks.wake_claims();
         self.resume_scans(ctx);
@@ -417,7 +435,8 @@ impl Partition {
         self.begin_turns(ctx);
     }
 
-    /// Goes through the queue from the oldest request, and proposes or answers each one that need not wait any longer.
+    /// Goes through the queue from the oldest request, and proposes or answers each one that need not wait
+    /// any longer.
     fn propose_unblocked(&mut self, ctx: &mut Context) {
         let (queue, proposals) = (&mut self.pending.locks, &self.pending.proposals);
         // A claim ends when its entry is applied, because the records then show the locks.
@@ -433,15 +452,16 @@ impl Partition {
                 continue;
             }
             let must_wait = is_claim || self.must_wait(ctx, &request, |key, mode| claims.excludes(key, mode));
-            // Younger requests must neither overtake one that waits, nor ask for a lock that a granted one will keep.
+            // Younger requests must neither overtake one that waits, nor ask for a lock that a granted one
+            // will keep.
             if must_wait || request.action.keeps_locks() {
                 claims.add(request.action.locks());
             }
             if must_wait {
                 self.pending.locks.waiting.push(request);
             } else if let Some(rejection) = self.check_quota(&request.seq, &request.action) {
-                // The collection's quota is checked again, because the check at the request's arrival did not count the other
-                // waiting writes to that collection.
+                // The collection's quota is checked again, because the check at the request's arrival did not
+                // count the other waiting writes to that collection.
                 request.caller.respond(ctx, AttemptResult::Rejected(rejection));
             } else {
                 self.grant(ctx, request);
@@ -449,11 +469,12 @@ impl Partition {
         }
     }
 
-    /// The transactions that keep a request waiting. The flag says whether that request is older than the transaction, which
-    /// may then be aborted (invariant 1).
+    /// The transactions that keep a request waiting. The flag says whether that request is older than the
+    /// transaction, which may then be aborted (invariant 1).
     pub(crate) fn blockers_of_writes(&self) -> BTreeMap<TxId, bool> {
         let mut blockers = BTreeMap::new();
-        // The oldest request comes first, and decides the flag. Each lock therefore has to be looked up only once.
+        // The oldest request comes first, and decides the flag. Each lock therefore has to be looked up only
+        // once.
         let mut visited = BTreeSet::new();
         for request in &self.pending.locks.waiting {
             let needed = self.records.needed_locks(&request.action).filter(|lock| visited.insert(*lock));
@@ -469,9 +490,10 @@ impl Partition {
         blockers
     }
 
-    /// Rejects the requests that have waited for `wait_max`. Also turns away requests for locks that their gateway has not
-    /// repeated for `silence_max`. Their gateway may be dead, and a lock that was granted to it would block its key until
-    /// recovery aborts the transaction. They get `Busy`, which a gateway that is still alive retries.
+    /// Rejects the requests that have waited for `wait_max`. Also turns away requests for locks that their
+    /// gateway has not repeated for `silence_max`. Their gateway may be dead, and a lock that was granted to
+    /// it would block its key until recovery aborts the transaction. They get `Busy`, which a gateway that is
+    /// still alive retries.
     pub(crate) fn reject_late_writes(
         &mut self,
         ctx: &mut Context,
@@ -498,8 +520,8 @@ impl Partition {
 }
 
 impl Partition {
-    /// Keeps the place of a joint commit that has to wait. Like a lock request, it delays younger requests for its keys, has
-    /// younger holders aborted, and is dropped if it waits for too long.
+    /// Keeps the place of a joint commit that has to wait. Like a lock request, it delays younger requests
+    /// for its keys, has younger holders aborted, and is dropped if it waits for too long.
     pub(crate) fn add_claim(&mut self, ctx: &mut Context, number: u64, accesses: Accesses) {
         let action = Action::Conclude(Box::new(Conclusion {
             tx: None,

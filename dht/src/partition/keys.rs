@@ -61,8 +61,8 @@ impl Partition {
         keys: impl Iterator<Item = (&'a Key, KeyView<'a>)>,
         budget: PageBudget,
     ) -> KeyPage {
-        // Both limits are at least 1, so that every page makes progress. A page ends only after the key that crosses the limit in
-        // bytes, so that limit stays well below the size of a message.
+        // Both limits are at least 1, so that every page makes progress. A page ends only after the key that
+        // crosses the limit in bytes, so that limit stays well below the size of a message.
         let keys_max = budget.keys_max.clamp(1, PAGE_KEYS_MAX);
         let bytes_max = budget.bytes_max.min(ring::to_u64(ctx.config.payload_bytes_max() / 2)).max(1);
         let (mut page, mut bytes) = (KeyPage::default(), 0);

@@ -23,8 +23,8 @@ use store::Key;
 
 /// A point is kept for at most this many further retention times.
 const EXTRA_RETENTIONS_MAX: u32 = 10;
-/// Each postponement is extended by the retention time divided by this. It then also covers the points that are read soon after
-/// it, which keeps the list short.
+/// Each postponement is extended by the retention time divided by this. It then also covers the points that
+/// are read soon after it, which keeps the list short.
 const GRANULARITY_DIVISOR: u32 = 4;
 
 /// A read of a point that has reserved keys of a collection.
@@ -38,7 +38,8 @@ pub(super) struct ItemTurn {
     pub(super) extra_retention: Duration,
 }
 
-/// A read for which a quorum has confirmed this leader, and which is answered when its transaction has its turn.
+/// A read for which a quorum has confirmed this leader, and which is answered when its transaction has its
+/// turn.
 #[derive(Debug)]
 pub(super) enum TurnRead {
     Key(KeyRead),
@@ -62,7 +63,8 @@ impl TurnRead {
     }
 }
 
-/// The commit ids that were recorded after `version` are kept until `until`. That is in running time, which leaves out stalls.
+/// The commit ids that were recorded after `version` are kept until `until`. That is in running time, which
+/// leaves out stalls.
 #[derive(Debug)]
 struct KeptPoint {
     until: Time,
@@ -74,7 +76,8 @@ struct KeptPoint {
 pub(super) struct KeptPoints(VecDeque<KeptPoint>);
 
 impl Partition {
-    /// Answers a read of a point, once a quorum has confirmed this leader. Postpones forgetting if `extra_retention` asks for it.
+    /// Answers a read of a point, once a quorum has confirmed this leader. Postpones forgetting if
+    /// `extra_retention` asks for it.
     pub(super) fn answer_point(
         &mut self,
         ctx: &mut Context,
@@ -98,7 +101,8 @@ impl Partition {
         caller.respond(ctx, AttemptResult::Point(point));
     }
 
-    /// Whether `txn::recovery` has to look at this partition: it has locks, orphans, or commit ids that no timer will forget.
+    /// Whether `txn::recovery` has to look at this partition: it has locks, orphans, or commit ids that no
+    /// timer will forget.
     #[inline]
     pub(crate) fn needs_survey(&self) -> bool {
         !self.records.has_no_locks()

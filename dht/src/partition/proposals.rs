@@ -68,7 +68,8 @@ impl Proposals {
     /// Adds a caller to a pending proposal. Returns false if there is none.
     pub(super) fn join(&mut self, key: ProposalKey, caller: AttemptCaller) -> bool {
         let Some(Proposal { callers, .. }) = self.get_mut(key) else { return false };
-        // Each operation has one caller in the list: its latest attempt. An older attempt that arrives late is ignored.
+        // Each operation has one caller in the list: its latest attempt. An older attempt that arrives late
+        // is ignored.
         match callers.iter_mut().find(|other| other.is_same_operation(caller)) {
             Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
             Some(_) => {}
@@ -77,12 +78,13 @@ impl Proposals {
         true
     }
 
-    /// Removes the proposal with this key, because an entry with that key was applied at `index`. Returns the callers to
-    /// answer, or `None` if there is no such proposal or it has to go on waiting.
+    /// Removes the proposal with this key, because an entry with that key was applied at `index`. Returns the
+    /// callers to answer, or `None` if there is no such proposal or it has to go on waiting.
     ///
-    /// The applied entry may be an earlier copy of the operation, which an election has recovered from a former leader. That
-    /// copy answers the callers if its result `is_final`. If it had no effect instead, for example because it met a lock, the
-    /// proposal's own entry can still be applied, so the callers wait for that.
+    /// The applied entry may be an earlier copy of the operation, which an election has recovered from a
+    /// former leader. That copy answers the callers if its result `is_final`. If it had no effect instead,
+    /// for example because it met a lock, the proposal's own entry can still be applied, so the callers wait
+    /// for that.
     #[inline]
     pub(super) fn end(&mut self, key: ProposalKey, index: Index, is_final: bool) -> Option<AttemptCallers> {
         // An earlier copy had no effect, and this proposal's own entry, at a higher index, is still to come.
@@ -93,7 +95,8 @@ impl Proposals {
         }
         let callers = self.others.remove(&key)?.callers;
         if self.others.is_empty() {
-            // A `BTreeMap` that `remove` has emptied keeps its root node, a kilobyte in each partition. `clear` frees it.
+            // A `BTreeMap` that `remove` has emptied keeps its root node, a kilobyte in each partition.
+            // `clear` frees it.
             self.others.clear();
         }
         Some(callers)

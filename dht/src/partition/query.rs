@@ -17,11 +17,12 @@ use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd, RangePage, RangeQuery};
 use store::{Index, Key, LeaseId, StoreError};
 
-/// The keys of a lease that a query asks for. `Lease` gets all of them, and `LeaseKeysAfter` one page. `LeaseOutside` gets at
-/// most one: the first key that is under none of the query's prefixes.
+/// The keys of a lease that a query asks for. `Lease` gets all of them, and `LeaseKeysAfter` one page.
+/// `LeaseOutside` gets at most one: the first key that is under none of the query's prefixes.
 fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) -> Vec<Key> {
     if let Query::LeaseKeysAfter(_, after) = query {
-        // `after` has the revision of the first page and the last key so far. All pages are read at that revision.
+        // `after` has the revision of the first page and the last key so far. All pages are read at that
+        // revision.
         let revision = after.as_ref().map_or(collection.revision(), |(revision, _)| *revision);
         return collection.lease_keys_at(lease, revision, after.as_ref().map(|(_, key)| key));
     }
@@ -41,8 +42,9 @@ fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) 
 }
 
 impl Partition {
-    /// One page of a collection's leases. All pages show the leases as they were at the first page, so `after` has the `index`
-    /// in that page's reply, and the last lease so far. The page is empty if this replica has yet to reach that index.
+    /// One page of a collection's leases. All pages show the leases as they were at the first page, so
+    /// `after` has the `index` in that page's reply, and the last lease so far. The page is empty if this
+    /// replica has yet to reach that index.
     pub(crate) fn lease_page(&self, name: &Key, after: Option<(Index, LeaseId)>) -> QueryData {
         let (collection, index) =
             (self.records.collections().get(name), self.records.version_at(self.log.chosen()));
@@ -56,12 +58,13 @@ impl Partition {
         QueryData::LeasePage { index, total: to_u64(collection.lease_count()), leases }
     }
 
-    /// Summarizes leases, each with its number of keys and its first key. An expiring lease is reported with no time left.
-    /// Unlike a query of one lease, this does not wait for the expiry, because waiting for many could outlast the deadline.
+    /// Summarizes leases, each with its number of keys and its first key. An expiring lease is reported with
+    /// no time left. Unlike a query of one lease, this does not wait for the expiry, because waiting for many
+    /// could outlast the deadline.
     fn lease_summaries(&self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<QueryData, StoreError> {
         let collection = self.records.collections().get(name);
-        // A large deletion stores its tombstones in the background (`is_deleting`). Meanwhile, counting a lease's keys would
-        // visit all keys of that deletion, so the query is refused as too large.
+        // A large deletion stores its tombstones in the background (`is_deleting`). Meanwhile, counting a
+        // lease's keys would visit all keys of that deletion, so the query is refused as too large.
         if ids.len() > LEASE_SUMMARIES_MAX || collection.is_deleting() {
             return Err(StoreError::TooLarge);
         }
@@ -79,8 +82,8 @@ impl Partition {
         Ok(QueryData::LeaseSummaries(summaries))
     }
 
-    /// Begins the leadership check for a query. A watch (`Query::Changes`) with nothing to report is *parked* instead: it waits
-    /// for a change or a timeout.
+    /// Begins the leadership check for a query. A watch (`Query::Changes`) with nothing to report is *parked*
+    /// instead: it waits for a change or a timeout.
     pub(super) fn handle_query(
         &mut self,
         ctx: &mut Context,
@@ -94,8 +97,9 @@ impl Partition {
             self.park_watch(ctx, caller, collection, after, include_previous);
             return AttemptEffect::Nothing;
         } else if let Query::Txn(txn) = &query {
-            // All transactions that wait for one leadership check run at once when it ends, which blocks the event loop. Their
-            // total cost is therefore bounded, by the same limit as that of the log's undecided entries.
+            // All transactions that wait for one leadership check run at once when it ends, which blocks the
+            // event loop. Their total cost is therefore bounded, by the same limit as that of the log's
+            // undecided entries.
             let pending_write_bytes = 0;
             let cost_bytes = txn.size_bytes()
                 + self.records.collections().get(&collection).txn_work_bytes(txn, pending_write_bytes);
@@ -109,8 +113,8 @@ impl Partition {
         self.handle_read(ctx, caller, ReadTarget::Query(collection, Box::new(query)))
     }
 
-    /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry. `is_logged` is
-    /// for a renewal, as in `renew`.
+    /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry.
+    /// `is_logged` is for a renewal, as in `renew`.
     pub(super) fn answer_query(
         &mut self,
         ctx: &mut Context,
@@ -134,19 +138,20 @@ impl Partition {
             | Query::Revisions(..)
             | Query::Versions(..) => false,
         };
-        // The lease is still in the records, but a renewal could no longer save it. So the query is queued for another
-        // leadership check, which also waits for the entries that were sent before it, and returns here.
+        // The lease is still in the records, but a renewal could no longer save it. So the query is queued
+        // for another leadership check, which also waits for the entries that were sent before it, and
+        // returns here.
         if waits {
             self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
             return;
         }
         if let Query::Renew(ids) = &query {
-            // `renew` restarts the timers, and returns the log index that the reply has to wait for. Most renewals need no
-            // entry.
+            // `renew` restarts the timers, and returns the log index that the reply has to wait for. Most
+            // renewals need no entry.
             match self.renew(ctx, &name, ids, is_logged) {
                 Ok(index) if index <= self.log.chosen() => {}
-                // This renewal must be in the log before it is acknowledged, or the next leader could end the lease early. The
-                // query returns here once that entry is applied.
+                // This renewal must be in the log before it is acknowledged, or the next leader could end the
+                // lease early. The query returns here once that entry is applied.
                 Ok(index) => {
                     return self.defer_read(caller, ReadTarget::LoggedRenewal(name, Box::new(query)), index);
                 }
@@ -197,8 +202,9 @@ impl Partition {
                 ids.iter().map(|id| (*id, collection.lease(*id).map(|l| l.ttl_s))).collect(),
             )),
         };
-        // These queries have no budget in bytes, so their size is checked afterwards. They may fill only three quarters of a
-        // message, because `size_bytes` counts 8 bytes for a lease ID, whose encoding can take 10.
+        // These queries have no budget in bytes, so their size is checked afterwards. They may fill only
+        // three quarters of a message, because `size_bytes` counts 8 bytes for a lease ID, whose encoding can
+        // take 10.
         let has_no_budget = matches!(
             query,
             Query::Leases

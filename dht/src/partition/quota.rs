@@ -24,29 +24,30 @@ use store::collection::{
 };
 use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
-/// The collection of registered services. The gateways enforce its quota instead, because only they can tell a new registration
-/// from a change of a service's health, which must never be refused.
+/// The collection of registered services. The gateways enforce its quota instead, because only they can tell
+/// a new registration from a change of a service's health, which must never be refused.
 pub(crate) const SERVICE_REGISTRY: &[u8] = b"kvnode/registry";
 
 impl Partition {
-    /// Why a quota keeps this write from being proposed now. `None` admits it, as for any write that is not to a collection
-    /// with a quota.
+    /// Why a quota keeps this write from being proposed now. `None` admits it, as for any write that is not
+    /// to a collection with a quota.
     pub(crate) fn check_quota(&self, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let (name, edit) = action.edit()?;
         let collection = self.records.collections().get(name);
         if name.as_bytes() == SERVICE_REGISTRY {
             return None;
         } else if !self.log.is_serving() {
-            // A new leader has yet to apply its predecessor's last entries, so the collection's size is not known. An
-            // administrative step among them may also set a quota. Writes that may add data wait for that.
+            // A new leader has yet to apply its predecessor's last entries, so the collection's size is not
+            // known. An administrative step among them may also set a quota. Writes that may add data wait
+            // for that.
             let may_have_quota = collection.quota_bytes().is_some()
                 || self.undecided_actions().any(|action| action.admin_step().is_some());
             return (may_have_quota && !edit.is_allowed_when_full()).then_some(Rejection::Busy);
         }
         let quota_bytes = usize::try_from(collection.quota_bytes()?).unwrap_or(usize::MAX);
         let free_bytes = quota_bytes.saturating_sub(collection.data_bytes());
-        // A write that was applied already has a result in its gateway's session. Its retry must get that result, even if the
-        // write has itself used up the quota.
+        // A write that was applied already has a result in its gateway's session. Its retry must get that
+        // result, even if the write has itself used up the quota.
         let is_retry =
             || self.records.sessions().get(seq.session).is_some_and(|session| session.has_result(seq.seq));
         // `proposed_bytes` is a cheap upper bound, since it covers all undecided writes of the partition.
@@ -65,30 +66,33 @@ impl Partition {
         } else if free_bytes == 0 {
             Some(Rejection::QuotaExceeded)
         } else {
-            // The undecided writes to this collection may reach the quota, or may only replace values. That is known once they
-            // are applied.
+            // The undecided writes to this collection may reach the quota, or may only replace values. That
+            // is known once they are applied.
             Some(Rejection::Busy)
         }
     }
 
-    /// Whether a write is a *release*, which a node accepts even when its memory is full (`replication::memory`). It is either:
+    /// Whether a write is a *release*, which a node accepts even when its memory is full
+    /// (`replication::memory`). It is either:
     ///
     /// - a change of only the TTL of a plain key (one outside collections) that has a TTL already, or
-    /// - an edit that deletes a key, and frees at least what it adds to others, like the release of a lock in Consul's API.
+    /// - an edit that deletes a key, and frees at least what it adds to others, like the release of a lock in
+    ///   Consul's API.
     pub(crate) fn is_release(&self, action: &Action) -> bool {
         if let Action::Change { key, change, .. } = action {
             return change.changes_only_ttl() && self.records.expiring().contains_key(key);
         }
         let Some((collection, edit)) = action.edit() else { return false };
         let Some(txn) = edit.txn() else { return false };
-        // A commit can write plain keys along with its edit. `frees_what_it_adds` does not see those, so they must add nothing.
+        // A commit can write plain keys along with its edit. `frees_what_it_adds` does not see those, so they
+        // must add nothing.
         txn.success.iter().any(|op| matches!(op, Op::Delete { .. }))
             && !action.adds_plain_data_to_edit()
             && frees_what_it_adds(&self.records.collections().get(collection), edit)
     }
 
-    /// An estimate of how much the undecided entries may add to this collection: their own size, and their *amplification*, which
-    /// is what the `copy` operations of JSON patches may add beyond that.
+    /// An estimate of how much the undecided entries may add to this collection: their own size, and
+    /// their *amplification*, which is what the `copy` operations of JSON patches may add beyond that.
     fn undecided_edit_bytes(&self, name: &Key) -> usize {
         let is_own = |action: &&Action| action.edit().is_some_and(|(collection, _)| collection == name);
         self.undecided_actions()
@@ -119,12 +123,12 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
     collection.page(&RangeQuery::of(KeyRange::one(key.clone())), one).ok()?.items.pop()
 }
 
-/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees, whatever the
-/// undecided entries do.
+/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees,
+/// whatever the undecided entries do.
 ///
-/// An undecided write may change a key's size first. So a key's bytes count as freed only if it is *pinned*: the transaction
-/// succeeds only while the key has its current revision. For example, `a` has 10 bytes and `b` has 50, and both are pinned.
-/// Putting 30 bytes into `a` and deleting `b` adds 30 bytes and frees 60.
+/// An undecided write may change a key's size first. So a key's bytes count as freed only if it is *pinned*:
+/// the transaction succeeds only while the key has its current revision. For example, `a` has 10 bytes and
+/// `b` has 50, and both are pinned. Putting 30 bytes into `a` and deleting `b` adds 30 bytes and frees 60.
 fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
     let Some(txn) = edit.txn() else { return false };
     let equalities = txn

@@ -30,7 +30,8 @@ use store::collection::KeyRange;
 use store::key::LISTING_FLAG;
 use store::{Command, Key, TxId};
 
-/// The most changes that one check compares with its ranges in a partition. Beyond that it fails, as after a gap.
+/// The most changes that one check compares with its ranges in a partition. Beyond that it fails, as after a
+/// gap.
 const COMPARED_CHANGES_MAX: usize = 1 << 18;
 /// The work of one such comparison.
 const COMPARISON_WORK_BYTES: usize = 8;
@@ -113,7 +114,8 @@ impl Partition {
         }
     }
 
-    /// A key of the range that an older transaction is about to write. The younger ones are added to `younger`.
+    /// A key of the range that an older transaction is about to write. The younger ones are added to
+    /// `younger`.
     fn older_intent(
         &self,
         check: &RangeCheck,
@@ -124,7 +126,8 @@ impl Partition {
             return None;
         }
         for (key, tx) in self.records.intents_in(span).filter(|(_, tx)| Some(*tx) != check.tx) {
-            // Of two that have the same age, neither waits. One that is releasing its locks waits for nothing itself.
+            // Of two that have the same age, neither waits. One that is releasing its locks waits for nothing
+            // itself.
             if self.records.started_us(&tx) <= Some(check.started_us) && !self.is_finishing(tx) {
                 return Some(key);
             }
@@ -186,7 +189,8 @@ impl Partition {
         }
     }
 
-    /// Ends the waits that have lasted for `wait_max`. A listing then reads the locked keys like any other scan.
+    /// Ends the waits that have lasted for `wait_max`. A listing then reads the locked keys like any other
+    /// scan.
     pub(super) fn end_late_scans(&mut self, ctx: &mut Context, wait_max: Duration) {
         let late =
             self.pending.blocked_scans.extract_if(.., |blocked| ctx.now.since(blocked.since) > wait_max);
@@ -210,8 +214,9 @@ impl Partition {
         !self.records.has_no_locks() && self.records.undecided_listings(self.id).next().is_some()
     }
 
-    /// Proposes the aborts that a pin needs. A cut cannot wait for those transactions, because its hold delays their
-    /// conclusions. The aborts pass the holds of other cuts, which cannot have pinned this partition either.
+    /// Proposes the aborts that a pin needs. A cut cannot wait for those transactions, because its hold
+    /// delays their conclusions. The aborts pass the holds of other cuts, which cannot have pinned this
+    /// partition either.
     pub(crate) fn abort_listings(&mut self, ctx: &mut Context) {
         if self.records.has_no_locks() && self.log.last() == self.log.chosen() {
             return;

@@ -40,8 +40,8 @@ use store::{Collection, CutView, Intent, Key, KeyView, RecordRef, StoreError, Va
 const VALUE_SLICES_MAX: usize = 64;
 /// The work of looking up a key that an index has supplied.
 const LOOKUP_WORK_BYTES: usize = 512;
-/// A sweep runs at all nodes at once, so it delays another operation at each of its hops. The work of reading a
-/// range of plain keys therefore counts this many times, which makes its slices shorter.
+/// A sweep runs at all nodes at once, so it delays another operation at each of its hops. The work of reading
+/// a range of plain keys therefore counts this many times, which makes its slices shorter.
 pub(crate) const PLAIN_WEIGHT: usize = 4;
 
 /// A key as a scan sees it.
@@ -180,7 +180,8 @@ impl Reader {
         &self.scan
     }
 
-    /// Adds the position of a replica to the page of a transaction's listing. This must precede the first slice.
+    /// Adds the position of a replica to the page of a transaction's listing. This must precede the first
+    /// slice.
     #[inline]
     pub(crate) fn note_read_point(&mut self, replica: &Partition) {
         if self.scan.role.is_some() {
@@ -231,8 +232,8 @@ impl Reader {
         ScanPage { next: if self.has_read_all { None } else { self.scan.start() }, ..self.page }
     }
 
-    /// Reads until the keys end, the page is full or the work is used up. [`Partition::can_scan`] must hold for
-    /// each replica of the group, which is the same in every slice.
+    /// Reads until the keys end, the page is full or the work is used up. [`Partition::can_scan`] must hold
+    /// for each replica of the group, which is the same in every slice.
     pub(crate) fn read_slice(
         &mut self,
         ctx: &Context,
@@ -275,8 +276,8 @@ impl Reader {
         State { replica, collection, revision: self.page.revision, cut }
     }
 
-    /// Counts the whole span in one step. Returns false if it has to be visited instead, because too many of its
-    /// keys are locked, or have changed since the revision.
+    /// Counts the whole span in one step. Returns false if it has to be visited instead, because too many of
+    /// its keys are locked, or have changed since the revision.
     fn count_subtrees(
         &mut self,
         ctx: &Context,
@@ -396,7 +397,8 @@ impl Reader {
             });
         }
         self.has_read_all |= self.scan.span.is_empty();
-        // The search for the heads counts only now, so that it cannot use up the slice before any key is read.
+        // The search for the heads counts only now, so that it cannot use up the slice before any key is
+        // read.
         *work_left = (slice.work_left * weight).min(*work_left).saturating_sub(STEP_WORK_BYTES * group.len());
     }
 
@@ -452,7 +454,8 @@ impl Reader {
             {
                 self.visit(slice, replica, key, &visited);
             }
-            // Keys are hashed, so a replica often has only one key of a folder, and needs no search to leave it.
+            // Keys are hashed, so a replica often has only one key of a folder, and needs no search to leave
+            // it.
             if self.scan.folders.is_some()
                 && cursor.peek().is_some_and(|(next, _)| !self.scan.span.contains(next))
             {

@@ -49,8 +49,8 @@ pub(super) enum LeadershipProof {
     CheckDue,
     /// By the replies to the leadership check with this id.
     CheckSent(u64),
-    /// No check is needed. Either the caller follows this node and the two are a quorum, or the read has already passed a
-    /// check.
+    /// No check is needed. Either the caller follows this node and the two are a quorum, or the read has
+    /// already passed a check.
     NoCheckNeeded,
 }
 
@@ -58,14 +58,16 @@ pub(super) enum LeadershipProof {
 #[derive(Clone, Debug)]
 pub(super) enum ReadTarget {
     Key(KeyRead),
-    /// A key that a transaction has reserved. It is read at the transaction's *turn*, when older ones are done (`reservations`).
+    /// A key that a transaction has reserved. It is read at the transaction's *turn*, when older ones are
+    /// done (`reservations`).
     ReservedKey(KeyRead),
-    /// The current log position, as the *point* that a commit will carry (`points`). A partition keeps the ids of recent commits
-    /// to recognise repeated ones. If a client reads the point 100 before it first sends its commit, the partition needs only
-    /// the ids after 100 to tell. The duration says how much longer than usual those ids are to be kept.
+    /// The current log position, as the *point* that a commit will carry (`points`). A partition keeps the
+    /// ids of recent commits to recognise repeated ones. If a client reads the point 100 before it first
+    /// sends its commit, the partition needs only the ids after 100 to tell. The duration says how much
+    /// longer than usual those ids are to be kept.
     Point(Duration),
-    /// Like `Point`, for a transaction that has reserved keys of a *collection*, a named key space with etcd's data model. The
-    /// reply waits for the transaction's turn at those keys.
+    /// Like `Point`, for a transaction that has reserved keys of a *collection*, a named key space with
+    /// etcd's data model. The reply waits for the transaction's turn at those keys.
     ReservedItems(Box<ItemTurn>),
     /// A query of the keys outside collections.
     Keys(Box<KeyQuery>),
@@ -81,32 +83,37 @@ pub(super) enum ReadTarget {
     Query(Key, Box<Query>),
     /// Like `Query`, for a renewal of leases that waits for its own log entry.
     LoggedRenewal(Key, Box<Query>),
-    /// Like `Query`, for an etcd transaction that only reads. The last field is its cost in bytes. `read_cost_bytes` sums and
-    /// bounds the costs of those that wait, because they all run at once when the check ends.
+    /// Like `Query`, for an etcd transaction that only reads. The last field is its cost in bytes.
+    /// `read_cost_bytes` sums and bounds the costs of those that wait, because they all run at once when the
+    /// check ends.
     Txn(Key, Box<Query>, usize),
     /// The decided index, up to which a follower of release 0.9 has to apply the log before it serves a read.
     ReadIndex,
     /// A backup's first read, which *pins* the state: it makes a frozen view for the backup to read.
     Pin(PinId),
-    /// The end of the log when a backup's second read arrived. It shows whether the log has grown since the pin.
+    /// The end of the log when a backup's second read arrived. It shows whether the log has grown since the
+    /// pin.
     Confirm(Index),
     /// Whether the partition has clients' data, and whether a backup is being restored into it.
     RestoreState,
-    /// The partition's position, and the latest repair of a replica. From these, an incremental backup learns whether anything
-    /// has changed.
+    /// The partition's position, and the latest repair of a replica. From these, an incremental backup learns
+    /// whether anything has changed.
     Progress,
-    /// The page after this position of the data of a *standby*, a cluster that refuses clients and applies another's backups.
+    /// The page after this position of the data of a *standby*, a cluster that refuses clients and applies
+    /// another's backups.
     StandbyPage(Box<Option<BackupPosition>>),
     /// The leader's own read before it proposes the expiries of keys and leases that were due at this time.
     Expiry(Time),
 }
 
 impl Partition {
-    /// Handles a new read, without a leadership check if the request itself shows that a quorum follows this leader.
+    /// Handles a new read, without a leadership check if the request itself shows that a quorum follows this
+    /// leader.
     ///
-    /// The request carries the caller's *promise count*, which rises whenever the caller promises a ballot that supersedes one of
-    /// this node's. Its *votes*, the replies to this leader's `Accept` messages, carry the count too. If the two counts are equal,
-    /// the caller still followed this leader when it sent the read.
+    /// The request carries the caller's *promise count*, which rises whenever the caller promises a ballot
+    /// that supersedes one of this node's. Its *votes*, the replies to this leader's `Accept` messages, carry
+    /// the count too. If the two counts are equal, the caller still followed this leader when it sent the
+    /// read.
     pub(super) fn handle_read(
         &mut self,
         ctx: &mut Context,
@@ -118,7 +125,8 @@ impl Partition {
         }
         let after = self.log.highest_sent();
         if after > self.log.chosen() {
-            // A follower may know these entries as decided before this leader does, and may have reported their results.
+            // A follower may know these entries as decided before this leader does, and may have reported
+            // their results.
             self.defer_read(caller, target, after);
             return AttemptEffect::Nothing;
         }
@@ -149,8 +157,9 @@ impl Partition {
         AttemptEffect::ReadQueued
     }
 
-    /// Makes the followers confirm this leader again, unless a read is waiting for that already. It starts no election. It only
-    /// queues a read whose reply is dropped, so that a leadership check is sent, and is retried like any other.
+    /// Makes the followers confirm this leader again, unless a read is waiting for that already. It starts no
+    /// election. It only queues a read whose reply is dropped, so that a leadership check is sent, and is
+    /// retried like any other.
     pub(crate) fn request_votes(&mut self, ctx: &Context) {
         if !self.has_unconfirmed_reads() {
             self.queue_read(AttemptCaller::internal(ctx.me), ReadTarget::ReadIndex);
@@ -198,12 +207,13 @@ impl Partition {
             }
             let check_id = match read.proof {
                 LeadershipProof::CheckDue => return false,
-                // The awaited entries may have changed the partition's members. The caller may not be among the new ones, so
-                // its confirmation counts only while this node goes on leading.
+                // The awaited entries may have changed the partition's members. The caller may not be among
+                // the new ones, so its confirmation counts only while this node goes on leading.
                 LeadershipProof::NoCheckNeeded => return log.is_leader(),
                 LeadershipProof::CheckSent(check_id) => check_id,
             };
-            // A check also confirms the reads of all earlier checks, so the log is asked only about a later one.
+            // A check also confirms the reads of all earlier checks, so the log is asked only about a later
+            // one.
             let is_later_check = highest_confirmed.is_none_or(|highest| check_id > highest);
             if is_later_check && log.is_confirmed(process, check_id) {
                 highest_confirmed = Some(check_id);
@@ -216,7 +226,8 @@ impl Partition {
         }
     }
 
-    /// Serves a read that satisfies the invariant. Some targets wait again before they reply, such as a reserved key for its turn.
+    /// Serves a read that satisfies the invariant. Some targets wait again before they reply, such as a
+    /// reserved key for its turn.
     pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: AttemptCaller, target: ReadTarget) {
         if self.is_refused_by_restore(&target) {
             // The node that has forwarded the client's request retries after `Busy`.
@@ -311,10 +322,11 @@ impl Partition {
             ReadTarget::Query(collection, _) | ReadTarget::LoggedRenewal(collection, _) => {
                 self.records.is_closed(collection)
             }
-            // `answer_read` first has to subtract its cost. It then calls itself with a `Query`, which is checked above.
+            // `answer_read` first has to subtract its cost. It then calls itself with a `Query`, which is
+            // checked above.
             ReadTarget::Txn(..) => false,
-            // A restore uses this read to learn that the partition has logged its settings for keeping changes, and cannot go on
-            // before. A closed partition has no changes that the read could reveal.
+            // A restore uses this read to learn that the partition has logged its settings for keeping
+            // changes, and cannot go on before. A closed partition has no changes that the read could reveal.
             ReadTarget::History(_) => false,
             // These serve backups, restores and the leader itself.
             ReadTarget::Pin(_)

@@ -47,16 +47,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
 use store::collection::KeyRange;
 
-/// The most reservations in a partition, and the most keys whose reads wait. One transaction can have 10,000 keys there.
+/// The most reservations in a partition, and the most keys whose reads wait. One transaction can have 10,000
+/// keys there.
 const RESERVATIONS_MAX: usize = 16 << 10;
 /// The memory of a reservation and its waiting read, without the key.
 const RESERVATION_BYTES: usize = 256;
-/// A turn that has only read its key is followed by this many at once. Readers therefore pass in rounds of 1, 4, 16 and so on.
+/// A turn that has only read its key is followed by this many at once. Readers therefore pass in rounds of 1,
+/// 4, 16 and so on.
 const TURNS_AFTER_READER: usize = 4;
-/// A turn that has expired is followed by this many at once, in case their clients have vanished too. More would overload
-/// clients that are merely slow, and let more turns expire.
+/// A turn that has expired is followed by this many at once, in case their clients have vanished too. More
+/// would overload clients that are merely slow, and let more turns expire.
 const TURNS_AFTER_EXPIRY: usize = 32;
-/// A read behind more than this many others will wait for long. Its gateway gets a notice, so that it does not repeat the read.
+/// A read behind more than this many others will wait for long. Its gateway gets a notice, so that it does
+/// not repeat the read.
 const LONG_QUEUE_MIN: usize = 32;
 
 /// One transaction's place in the queue of one key.
@@ -93,10 +96,11 @@ struct Queue {
     by_age: BTreeMap<u64, Reservation>,
     /// How many of the oldest may have their turns together.
     turns_max: usize,
-    /// Covers all transactions whose turns have expired. Their reservations are gone, so `end` recognises a late commit by this.
+    /// Covers all transactions whose turns have expired. Their reservations are gone, so `end` recognises a
+    /// late commit by this.
     expired: Option<AgeRange>,
-    /// Whether a transaction in `expired` has sent its commit after all. The key's clients are then slow and have not
-    /// vanished, so their turns last longer.
+    /// Whether a transaction in `expired` has sent its commit after all. The key's clients are then slow and
+    /// have not vanished, so their turns last longer.
     is_slow: bool,
 }
 
@@ -127,12 +131,14 @@ impl Queue {
         Queue { by_age: BTreeMap::new(), turns_max: 1, expired: None, is_slow: false }
     }
 
-    /// Removes the reservation of a transaction that has ended, if it has one, and adapts `turns_max` to how it has ended.
+    /// Removes the reservation of a transaction that has ended, if it has one, and adapts `turns_max` to how
+    /// it has ended.
     fn end(&mut self, started_us: u64, end: TurnEnd) {
         let has_expired =
             self.expired.is_some_and(|ages| (ages.oldest_us..=ages.youngest_us).contains(&started_us));
         let Some(reservation) = self.by_age.remove(&started_us) else {
-            // A commit has arrived after its turn had expired. The clients are slow and not gone, so go back to single turns.
+            // A commit has arrived after its turn had expired. The clients are slow and not gone, so go back
+            // to single turns.
             if has_expired && matches!(end, TurnEnd::Writer) {
                 self.turns_max = 1;
                 self.is_slow = true;
@@ -143,7 +149,8 @@ impl Queue {
             self.turns_max = match end {
                 // The key is being written, so transactions that read it together would conflict.
                 TurnEnd::Writer => 1,
-                // `TURNS_AFTER_READER` turns follow (invariant 4). One of them takes the place of this one, hence the `- 1`.
+                // `TURNS_AFTER_READER` turns follow (invariant 4). One of them takes the place of this one,
+                // hence the `- 1`.
                 TurnEnd::Reader => self.turns_max.saturating_add(TURNS_AFTER_READER - 1),
             };
         }
@@ -160,8 +167,8 @@ impl Queue {
                 self.expired.get_or_insert(AgeRange { oldest_us: started_us, youngest_us: started_us });
             ages.oldest_us = ages.oldest_us.min(started_us);
             ages.youngest_us = ages.youngest_us.max(started_us);
-            // An expiry suggests that the client has vanished. The exception is a short turn at a key whose clients are known to
-            // be slow: it began before `is_slow` made the turns longer.
+            // An expiry suggests that the client has vanished. The exception is a short turn at a key whose
+            // clients are known to be slow: it began before `is_slow` made the turns longer.
             let may_have_vanished = !self.is_slow || ended.duration >= ctx.config.lock_age_max;
             if may_have_vanished {
                 self.turns_max = self.turns_max.max(TURNS_AFTER_EXPIRY);
@@ -236,8 +243,8 @@ impl Reservations {
         self.queues.get(key).and_then(|queue| queue.by_age.get(&started_us)).is_some_and(|own| !own.has_turn)
     }
 
-    /// Whether older transactions fill all `turns_max` places of a queue that overlaps `key`. `prefix_of` decodes the name of a
-    /// reserved prefix, and is `None` for that of a single key.
+    /// Whether older transactions fill all `turns_max` places of a queue that overlaps `key`. `prefix_of`
+    /// decodes the name of a reserved prefix, and is `None` for that of a single key.
     fn is_behind(&self, key: &Key, started_us: u64) -> bool {
         let span = prefix_of(key).map_or_else(|| KeyRange::one(key.clone()), KeyRange::prefix);
         self.overlapping(&span).any(|queue| queue.has_at_least_older(queue.turns_max, started_us))
@@ -248,8 +255,8 @@ impl Reservations {
         self.queues.get(key).is_some_and(|queue| queue.has_at_least_older(LONG_QUEUE_MIN + 1, started_us))
     }
 
-    /// Whether a write of `span` touches what the sorted `names` reserve: one of them is in `span`, or is a prefix that covers its
-    /// start.
+    /// Whether a write of `span` touches what the sorted `names` reserve: one of them is in `span`, or is a
+    /// prefix that covers its start.
     fn any_overlaps(&self, names: &[Key], span: &KeyRange) -> bool {
         let first_from_start = names.get(names.partition_point(|name| *name < span.from));
         if first_from_start.is_some_and(|name| span.contains(name)) {
@@ -258,7 +265,8 @@ impl Reservations {
         self.prefixes.covering(&span.from).any(|prefix| names.binary_search(&prefix).is_ok())
     }
 
-    /// Reserves a key, or renews the wait for it, unless there are too many reservations. Returns whether the transaction has reserved it.
+    /// Reserves a key, or renews the wait for it, unless there are too many reservations. Returns whether the
+    /// transaction has reserved it.
     pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn) -> bool {
         let wait_until = ctx.now + ctx.config.operation_deadline;
         if let Some(own) = self.queues.get_mut(key).and_then(|queue| queue.by_age.get_mut(&turn.started_us)) {
@@ -313,7 +321,8 @@ impl Reservations {
         }
     }
 
-    /// Calls `remove` on each queue, which may only take reservations away. Then updates the totals, and drops empty queues.
+    /// Calls `remove` on each queue, which may only take reservations away. Then updates the totals, and
+    /// drops empty queues.
     fn remove_from_queues(&mut self, mut remove: impl FnMut(&mut Queue)) {
         self.queues.retain(|key, queue| {
             let before = queue.by_age.len();
@@ -329,8 +338,9 @@ impl Reservations {
     }
 }
 
-/// Estimates the memory of the reservations that an operation asks for, without the first, which is admitted if there is any room.
-/// Only `PartitionOp::Point` can have several: it reserves items and prefixes of a collection, and is answered with a log position.
+/// Estimates the memory of the reservations that an operation asks for, without the first, which is admitted
+/// if there is any room. Only `PartitionOp::Point` can have several: it reserves items and prefixes of a
+/// collection, and is answered with a log position.
 pub(crate) fn further_reservation_bytes(op: &PartitionOp) -> usize {
     let PartitionOp::Point(read) = op else { return 0 };
     read.reservation.iter().flat_map(|reservation| &reservation.keys).skip(1).map(size_bytes).sum()
@@ -341,8 +351,9 @@ impl Partition {
         !self.pending.reservations.is_empty()
     }
 
-    /// Reserves a plain key if there is room for that, and begins its read. `handle_read` has a quorum confirm this leader, and the
-    /// read then continues in `read_in_turn`. Without a reservation, it waits for no turn there.
+    /// Reserves a plain key if there is room for that, and begins its read. `handle_read` has a quorum
+    /// confirm this leader, and the read then continues in `read_in_turn`. Without a reservation, it waits
+    /// for no turn there.
     pub(super) fn reserve(
         &mut self,
         ctx: &mut Context,
@@ -359,19 +370,21 @@ impl Partition {
         self.handle_read(ctx, caller, ReadTarget::ReservedKey(read))
     }
 
-    /// Answers a read for which a quorum has just confirmed this leader: now, or when its transaction has its turn.
+    /// Answers a read for which a quorum has just confirmed this leader: now, or when its transaction has its
+    /// turn.
     pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
         let started_us = read.started_us();
         let is_repeated = caller.attempt > 1;
         if is_repeated {
             self.pending.reservations.drop_earlier_attempt(caller, started_us);
         }
-        // The gateway repeats a read that gets no response, so a read that will wait for long gets a notice. That is expected far
-        // back in a queue, or if the gateway has already had to repeat it.
+        // The gateway repeats a read that gets no response, so a read that will wait for long gets a notice.
+        // That is expected far back in a queue, or if the gateway has already had to repeat it.
         let is_long_wait = is_repeated
             || read.names().iter().any(|name| self.pending.reservations.is_far_behind(name, started_us));
         if is_long_wait && self.awaits_turn(&read) {
-            // For a reserving read, `Locked` is no refusal but a notice that it is queued. The answer follows at its turn.
+            // For a reserving read, `Locked` is no refusal but a notice that it is queued. The answer follows
+            // at its turn.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
         self.answer_or_enqueue(ctx, caller, read);
@@ -383,7 +396,8 @@ impl Partition {
         let reservations = &mut self.pending.reservations;
         let started_us = read.started_us();
         let keys = read.names().len();
-        // If too many keys are awaited already, the read is answered out of turn, which risks only a conflict.
+        // If too many keys are awaited already, the read is answered out of turn, which risks only a
+        // conflict.
         if awaits_turn && reservations.awaited_keys + keys <= RESERVATIONS_MAX {
             reservations.awaited_keys += keys;
             return reservations.waiting.entry(started_us).or_default().push((caller, read));
@@ -393,8 +407,8 @@ impl Partition {
         }
         match read {
             TurnRead::Key(read) => self.read_after_writes(ctx, caller, read),
-            // In a collection, the answer is only a log position. The client reads the keys afterwards, and that read waits for
-            // the writes which are undecided now.
+            // In a collection, the answer is only a log position. The client reads the keys afterwards, and
+            // that read waits for the writes which are undecided now.
             TurnRead::Items(turn) => self.answer_point(ctx, caller, turn.extra_retention),
         }
     }
@@ -403,16 +417,16 @@ impl Partition {
     fn awaits_turn(&self, read: &TurnRead) -> bool {
         let reservations = &self.pending.reservations;
         let (names, started_us) = (read.names(), read.started_us());
-        // A read does not wait if it has no reservation, or if its turn has begun. The turn begins at all of its names together,
-        // so the first stands for all.
+        // A read does not wait if it has no reservation, or if its turn has begun. The turn begins at all of
+        // its names together, so the first stands for all.
         if !names.first().is_some_and(|name| reservations.is_waiting(name, started_us)) {
             return false;
         }
         names.iter().any(|name| reservations.is_behind(name, started_us)) || self.awaits_older_write(read)
     }
 
-    /// Whether an older transaction's write of something that the read has reserved is waiting in `pending.locks`, the leader's
-    /// queue of writes that a lock or a reservation delays.
+    /// Whether an older transaction's write of something that the read has reserved is waiting in
+    /// `pending.locks`, the leader's queue of writes that a lock or a reservation delays.
     fn awaits_older_write(&self, read: &TurnRead) -> bool {
         let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
         let started_us = read.started_us();
@@ -424,8 +438,8 @@ impl Partition {
         }
     }
 
-    /// Reads a key once the writes of it that are in the log, but not decided yet, are applied. An earlier value would make the
-    /// transaction conflict again.
+    /// Reads a key once the writes of it that are in the log, but not decided yet, are applied. An earlier
+    /// value would make the transaction conflict again.
     fn read_after_writes(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let writes = self.undecided_commands().filter(|(_, command)| command.may_write(&read.key));
         match writes.last() {
@@ -460,12 +474,14 @@ impl Partition {
         self.grant_locks(ctx);
     }
 
-    /// Ends the reservations that have taken too long, and the waits of the writes that they have delayed for too long.
+    /// Ends the reservations that have taken too long, and the waits of the writes that they have delayed for
+    /// too long.
     pub(crate) fn expire_reservations(&mut self, ctx: &mut Context) {
         let mut expired = BTreeSet::new();
         self.pending.reservations.remove_from_queues(|queue| queue.expire(ctx, &mut expired));
         if !expired.is_empty() || self.pending.locks.has_overdue_request(ctx) {
-            // Reads whose reservations have expired are answered out of turn. Then the delayed writes and the next turns follow.
+            // Reads whose reservations have expired are answered out of turn. Then the delayed writes and the
+            // next turns follow.
             self.retry_waiting_reads(ctx, expired);
             self.grant_locks(ctx);
         }

@@ -15,7 +15,8 @@ use store::Key;
 
 /// The prefix that the name of a reservation stands for, unless it is that of one key.
 pub(super) fn prefix_of(name: &Key) -> Option<&[u8]> {
-    // Only the names for a collection begin with the byte `RESERVED`, and only a collection has reserved prefixes.
+    // Only the names for a collection begin with the byte `RESERVED`, and only a collection has reserved
+    // prefixes.
     if name.is_reserved() { name.as_bytes().strip_suffix(&[ANY_SUFFIX]) } else { None }
 }
 
@@ -38,8 +39,9 @@ impl ReservedPrefixes {
 
     /// The names of the reserved prefixes with which `name` begins, from the longest to the shortest.
     ///
-    /// For example, `a/` and `a/b/` are reserved, and the name is `a/c`. Its predecessor in the set is `a/b/`, which is no prefix
-    /// of it. The search continues with their common part `a/`, which is in the set.
+    /// For example, `a/` and `a/b/` are reserved, and the name is `a/c`. Its predecessor in the set is
+    /// `a/b/`, which is no prefix of it. The search continues with their common part `a/`, which is in the
+    /// set.
     pub(super) fn covering<'a>(&'a self, name: &'a Key) -> impl Iterator<Item = Key> + 'a {
         let mut rest = name.as_bytes();
         core::iter::from_fn(move || {
@@ -48,7 +50,8 @@ impl ReservedPrefixes {
                 let before = self.0.range::<[u8], _>((Unbounded, Included(rest))).next_back()?;
                 let common = before.iter().zip(rest).take_while(|(a, b)| a == b).count();
                 if common == before.len() {
-                    // `before` is a match. Dropping its last byte makes the search continue with shorter prefixes.
+                    // `before` is a match. Dropping its last byte makes the search continue with shorter
+                    // prefixes.
                     rest = rest.get(..common.checked_sub(1)?)?;
                     return Some(Key::new(&[before.as_slice(), &[ANY_SUFFIX]].concat()));
                 }

@@ -15,8 +15,8 @@ const RETAINED_ENTRIES_MIN: u64 = 16;
 const RETAINED_BYTES_MIN: usize = 1 << 20;
 
 impl Partition {
-    /// The memory of the log. It leaves out the entries that this leader has proposed and not applied, which are counted with
-    /// the data.
+    /// The memory of the log. It leaves out the entries that this leader has proposed and not applied, which
+    /// are counted with the data.
     #[inline]
     pub(crate) fn log_bytes(&self) -> usize {
         self.log.retained_bytes().saturating_sub(self.proposed_bytes)
@@ -28,13 +28,14 @@ impl Partition {
         self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes() + self.joined_bytes)
     }
 
-    /// Drops the older half of this log if all logs of the node together, as counted in `node`, are too large. It runs after
-    /// each input to the replica, so the logs that grow are the ones that are cut.
+    /// Drops the older half of this log if all logs of the node together, as counted in `node`, are too
+    /// large. It runs after each input to the replica, so the logs that grow are the ones that are cut.
     #[inline]
     pub(crate) fn limit_log(&mut self, config: &Config, node: &ReplicaUsage) {
         let is_cheaper = self.is_log_cheaper();
         // While the log is cheaper than a snapshot, its usual limit on the number of entries is lifted.
-        // A shared log never has that limit, because a member that lacks one entry needs the snapshots of many partitions.
+        // A shared log never has that limit, because a member that lacks one entry needs the snapshots of
+        // many partitions.
         self.log.set_retains_all(is_cheaper || self.id.is_shared_log());
         // Surplus logs, which are no cheaper to send than a snapshot, have a limit of their own.
         let is_over = node.log_bytes > config.log_bytes_max

@@ -117,7 +117,8 @@ impl Partition {
         }
     }
 
-    /// Follows up on applied entries, or on an installed snapshot. `has_applied` says whether there were any entries.
+    /// Follows up on applied entries, or on an installed snapshot. `has_applied` says whether there were any
+    /// entries.
     #[inline]
     pub(super) fn update_ttl_times(&mut self, ctx: &Context, has_applied: bool) {
         self.records.assume_ttl_starts(self.log.chosen(), event_time_ms(ctx.running_time));
@@ -148,7 +149,8 @@ impl Partition {
     }
 }
 
-/// Whether an operation is served while the leader catches up, because it sees no key, or something else waits for it.
+/// Whether an operation is served while the leader catches up, because it sees no key, or something else
+/// waits for it.
 pub(super) fn is_served_while_catching_up(op: &PartitionOp) -> bool {
     if let PartitionOp::Query(collection, query) = op {
         return matches!(query, Query::Renew(_)) || collection.is_ring_collection();

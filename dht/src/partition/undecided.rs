@@ -20,7 +20,8 @@ use paxos::Index;
 use std::collections::VecDeque;
 use store::{Action, Command, SessionSeq};
 
-/// `UndecidedWork::largest` ignores smaller entries. Their values are too small to make a later command expensive.
+/// `UndecidedWork::largest` ignores smaller entries. Their values are too small to make a later command
+/// expensive.
 const TRACKED_BYTES_MIN: usize = 256;
 
 /// A number of bytes that belongs to the undecided entry at `index`.
@@ -37,14 +38,14 @@ pub(super) struct UndecidedWork {
     entries: VecDeque<EntryBytes>,
     /// The sum of `entries`.
     work_bytes: usize,
-    /// The entries that are larger than all later ones, with their sizes. The first is thus the largest undecided entry. For
-    /// example, of the sizes 900, 300 and 500 it keeps 900 and 500.
+    /// The entries that are larger than all later ones, with their sizes. The first is thus the largest
+    /// undecided entry. For example, of the sizes 900, 300 and 500 it keeps 900 and 500.
     largest: VecDeque<EntryBytes>,
-    /// A partition can record each change as an *event* for watchers, with the whole new value. These are the entries whose
-    /// events will be larger than the entries themselves, each with the difference.
+    /// A partition can record each change as an *event* for watchers, with the whole new value. These are the
+    /// entries whose events will be larger than the entries themselves, each with the difference.
     recording: VecDeque<EntryBytes>,
-    /// The sum of `recording`. It already counts as the memory of events, so that a burst of small changes of large values
-    /// waits until old events are discarded.
+    /// The sum of `recording`. It already counts as the memory of events, so that a burst of small changes of
+    /// large values waits until old events are discarded.
     pub(super) recorded_bytes: usize,
 }
 
@@ -80,8 +81,8 @@ impl UndecidedWork {
 }
 
 impl Partition {
-    /// The bytes that applying an action will process, approximately. An undecided entry may first write the value that the
-    /// action works on, so the estimate allows for the largest of them.
+    /// The bytes that applying an action will process, approximately. An undecided entry may first write the
+    /// value that the action works on, so the estimate allows for the largest of them.
     pub(crate) fn expected_work_bytes(&self, action: &Action) -> usize {
         self.records.action_work_bytes(action, self.undecided.largest.front().map_or(0, |entry| entry.bytes))
     }
@@ -89,21 +90,24 @@ impl Partition {
     /// Whether a write of this size and work has to wait until more is decided.
     pub(crate) fn is_overloaded(&self, ctx: &Context, size_bytes: usize, work_bytes: usize) -> bool {
         let limit = ctx.config.undecided_bytes_max;
-        // A new leader serves once its first entry is decided. From then on, all undecided entries are its own proposals.
+        // A new leader serves once its first entry is decided. From then on, all undecided entries are its
+        // own proposals.
         let undecided_bytes = if self.log.is_serving() {
             self.proposed_bytes
         } else {
             // These include the entries of earlier leaders.
             self.log.undecided().map(|(_, entry)| entry.size_bytes()).sum()
         };
-        // Small writes may exceed the limit by a quarter, and the limit on work delays only writes that have any (invariant 2).
+        // Small writes may exceed the limit by a quarter, and the limit on work delays only writes that have
+        // any (invariant 2).
         let size_limit = if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 };
         undecided_bytes >= size_limit
             || (work_bytes > 0 && self.undecided.work_bytes >= limit)
             || self.write_credit_bytes.is_some_and(|credit| size_bytes > credit)
     }
 
-    /// Whether writes are throttled, and this one would add more to the transfer than the credit that is left.
+    /// Whether writes are throttled, and this one would add more to the transfer than the credit that is
+    /// left.
     #[inline]
     pub(crate) fn lacks_write_credit(&self, action: &Action) -> bool {
         self.write_credit_bytes.is_some_and(|credit| self.records.snapshot_growth_bytes(action) > credit)
@@ -121,8 +125,8 @@ impl Partition {
         *credit = credit.saturating_sub(bytes);
     }
 
-    /// If this write is a retry whose first copy is still undecided, lets the caller wait for that entry. Returns whether it
-    /// is.
+    /// If this write is a retry whose first copy is still undecided, lets the caller wait for that entry.
+    /// Returns whether it is.
     pub(crate) fn join_proposal(&mut self, caller: AttemptCaller, seq: SessionSeq) -> bool {
         self.pending.proposals.join(ProposalKey::Seq(seq.session, seq.seq), caller)
     }

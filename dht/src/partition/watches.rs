@@ -21,12 +21,13 @@ use store::collection::{LargeRevision, RevisionEvents};
 use store::recovery::{RECOVERY_ID_SHIFT, recovery_id};
 use store::{Key, StoreError};
 
-/// The most watches of one partition that may wait for a large revision. They are served in turn, so only the first holds
-/// events.
+/// The most watches of one partition that may wait for a large revision. They are served in turn, so only the
+/// first holds events.
 const LARGE_WATCHES_MAX: usize = 64;
 /// The approximate size limit of one batch of changes.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
-/// A revision of more bytes is sent without previous values. The receiver reads them in pages if it needs them.
+/// A revision of more bytes is sent without previous values. The receiver reads them in pages if it needs
+/// them.
 const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
 
 /// A watch query that waits for its collection to change.
@@ -37,30 +38,35 @@ pub(super) struct ParkedWatch {
     collection: Key,
     after: Index,
     include_previous: bool,
-    /// The last log index that a follower may have known as decided when the query arrived. The watch is not woken before this
-    /// node has decided that index too, so that the reply is no older than what a client may have read at a follower.
+    /// The last log index that a follower may have known as decided when the query arrived. The watch is not
+    /// woken before this node has decided that index too, so that the reply is no older than what a client
+    /// may have read at a follower.
     wait_for_index: Index,
     deadline: Time,
 }
 
-/// The revisions at which the partition's history has started or restarted. Revisions are *versions*: log indexes plus an offset.
+/// The revisions at which the partition's history has started or restarted. Revisions are *versions*: log
+/// indexes plus an offset.
 #[derive(Clone, Copy, Debug)]
 struct Origins {
     /// The version after which the *ring* (the cluster) has started, which need not be 0.
     ring: Index,
-    /// The version at which the last forced recovery has continued, if there was one. Such a recovery restarts a partition that
-    /// has lost its quorum, and may lose writes.
+    /// The version at which the last forced recovery has continued, if there was one. Such a recovery
+    /// restarts a partition that has lost its quorum, and may lose writes.
     recovery: Option<Index>,
 }
 
 impl Origins {
-    /// The version of the forced recovery, if that may have lost writes which a watcher at revision `after` has seen.
+    /// The version of the forced recovery, if that may have lost writes which a watcher at revision `after`
+    /// has seen.
     ///
-    /// For example, the watcher has seen revision 100, but the surviving replica had only 90, and has continued at a far higher
-    /// version. Without this check, the watcher would never learn that the writes from 91 to 100 are undone.
+    /// For example, the watcher has seen revision 100, but the surviving replica had only 90, and has
+    /// continued at a far higher version. Without this check, the watcher would never learn that the writes
+    /// from 91 to 100 are undone.
     fn recovery_unseen_by(self, after: Index, collection: &store::Collection) -> Option<Index> {
         let recovery = self.recovery?;
-        // A watcher at the ring's start, or at revision 1, which asks for everything, has seen nothing that could be lost.
+        // A watcher at the ring's start, or at revision 1, which asks for everything, has seen nothing that
+        // could be lost.
         let has_seen_writes = after > self.ring.max(1);
         // If the collection is still at the watcher's revision, all that the watcher has seen has survived.
         let agrees_with_collection = after == collection.revision();
@@ -113,12 +119,13 @@ impl Partition {
             return respond(ctx, caller, &collection, data);
         };
         let watches = &mut self.pending.large_watches;
-        // A caller repeats a query that takes long. The repetition takes over the events that were read so far.
+        // A caller repeats a query that takes long. The repetition takes over the events that were read so
+        // far.
         if let Some(earlier) = watches.iter_mut().find(|watch| watch.caller.is_same_operation(caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
-            // A large deletion stores its tombstones gradually, and its events cannot be read before that. Later revisions that
-            // arrive meanwhile do not show that the watcher is slow.
+            // A large deletion stores its tombstones gradually, and its events cannot be read before that.
+            // Later revisions that arrive meanwhile do not show that the watcher is slow.
             let has_kept_up = collection.is_deleting() || collection.revision() == revision.read.revision;
             watches.push_back(LargeWatch {
                 caller,
@@ -137,20 +144,22 @@ impl Partition {
         !self.pending.large_watches.is_empty()
     }
 
-    /// Whether compactions of a collection wait, because a watcher that has kept up is still getting a large revision.
+    /// Whether compactions of a collection wait, because a watcher that has kept up is still getting a large
+    /// revision.
     pub(crate) fn delays_compaction(&self, name: &Key) -> bool {
         self.pending.large_watches.iter().any(|watch| watch.has_kept_up && watch.collection == *name)
     }
 
-    /// Reads further events for the first watch of a large revision, and answers it when it is complete. Each event uses up one
-    /// of `steps`, the budget of this slice.
+    /// Reads further events for the first watch of a large revision, and answers it when it is complete. Each
+    /// event uses up one of `steps`, the budget of this slice.
     pub(super) fn continue_large_watch(&mut self, ctx: &mut Context, steps: &mut usize) {
         let Some(mut watch) = self.pending.large_watches.pop_front() else { return };
         let collection = self.records.collections().get(&watch.collection);
         let is_complete = collection.read_events(&mut watch.revision, watch.include_previous, steps);
         let up_to = watch.revision.read.revision;
         let bytes = watch.revision.size_bytes;
-        // The size is checked after every slice, so that the rest of an oversized revision is not read in vain.
+        // The size is checked after every slice, so that the rest of an oversized revision is not read in
+        // vain.
         let must_omit_previous = watch.include_previous && bytes > with_previous_bytes_max(&ctx.config);
         let exceeds_message = bytes > revision_bytes_max(&ctx.config);
         match is_complete {
@@ -171,7 +180,8 @@ impl Partition {
                 return respond(ctx, watch.caller, &collection, Ok(data));
             }
         }
-        // The first three cases discard the events. They are too many to free in one step, so `garbage` frees them gradually.
+        // The first three cases discard the events. They are too many to free in one step, so `garbage` frees
+        // them gradually.
         ctx.garbage.add(watch.revision.read.events.into_iter());
     }
 
@@ -194,8 +204,8 @@ impl Partition {
     }
 
     fn origins(&self, ctx: &Context) -> Origins {
-        // The upper bits of a log index are its *recovery id*, which is 0 at first. A forced recovery continues the log at the
-        // first index with a higher id, so clearing the lower bits gives that index.
+        // The upper bits of a log index are its *recovery id*, which is 0 at first. A forced recovery
+        // continues the log at the first index with a higher id, so clearing the lower bits gives that index.
         let recovered_at = recovery_id(self.log.chosen()) << RECOVERY_ID_SHIFT;
         Origins {
             ring: ctx.first_version,
@@ -208,8 +218,8 @@ impl Partition {
         self.pending.watches.iter().map(|watch| watch.deadline).min()
     }
 
-    /// Turns the parked watches that have timed out into ordinary reads. A deposed leader sees no changes either, so a quorum
-    /// has to confirm this leader before it replies that there are none.
+    /// Turns the parked watches that have timed out into ordinary reads. A deposed leader sees no changes
+    /// either, so a quorum has to confirm this leader before it replies that there are none.
     pub(super) fn time_out_watches(&mut self, now: Time) {
         let late: Vec<ParkedWatch> =
             self.pending.watches.extract_if(.., |watch| watch.deadline <= now).collect();
@@ -236,8 +246,8 @@ fn batch_bytes_max(config: &Config) -> usize {
     CHANGES_BYTES_MAX.min(config.message_bytes_max / 16)
 }
 
-/// The size of the largest revision that fits into a message after a full batch. A 32nd of the message is left for the headers,
-/// and for events that encode to slightly more than they count.
+/// The size of the largest revision that fits into a message after a full batch. A 32nd of the message is
+/// left for the headers, and for events that encode to slightly more than they count.
 fn revision_bytes_max(config: &Config) -> usize {
     config.message_bytes_max / 32 * 31 - batch_bytes_max(config)
 }
@@ -247,7 +257,8 @@ fn with_previous_bytes_max(config: &Config) -> usize {
     WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max(config))
 }
 
-/// One batch of the changes after revision `after`. It ends before a large revision, and so is empty if that comes first.
+/// One batch of the changes after revision `after`. It ends before a large revision, and so is empty if that
+/// comes first.
 fn changes(
     config: &Config,
     collection: &store::Collection,
@@ -255,8 +266,8 @@ fn changes(
     mut after: Index,
     include_previous: bool,
 ) -> Result<QueryData, StoreError> {
-    // In a ring that has started at version 500, a new collection counts as compacted at 500, although no event was lost. So a
-    // watcher that asks for everything starts there.
+    // In a ring that has started at version 500, a new collection counts as compacted at 500, although no
+    // event was lost. So a watcher that asks for everything starts there.
     let asks_for_everything = after <= 1;
     if asks_for_everything && collection.compacted() == origins.ring {
         after = after.max(origins.ring);
@@ -271,10 +282,11 @@ fn changes(
     Ok(QueryData::Changes { revisions, up_to: up_to.max(after) })
 }
 
-/// Shrinks a batch that may not fit into a message. Only its last revision can be too big, since such a revision ends the batch.
+/// Shrinks a batch that may not fit into a message. Only its last revision can be too big, since such a
+/// revision ends the batch.
 ///
-/// That revision first loses its previous values. If it is still too big, it is removed. The watcher then gets the earlier
-/// revisions, or `Compacted` if there are none.
+/// That revision first loses its previous values. If it is still too big, it is removed. The watcher then
+/// gets the earlier revisions, or `Compacted` if there are none.
 fn fit_into_message(config: &Config, revisions: &mut Vec<RevisionEvents>) -> Result<(), StoreError> {
     if let Some(last) = revisions.last_mut()
         && last.size_bytes() > with_previous_bytes_max(config)

@@ -38,7 +38,8 @@ impl Arrivals {
         if !has_grown {
             return;
         }
-        // A single join is the usual case, and waits only briefly. A second one soon after it suggests that more will follow.
+        // A single join is the usual case, and waits only briefly. A second one soon after it suggests that
+        // more will follow.
         let (first_join, wait) = match self.series {
             Some(series) if ctx.now.since(series.last_join) < delay * NEXT_WAIT => {
                 (series.first_join, NEXT_WAIT)

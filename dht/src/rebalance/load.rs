@@ -42,7 +42,8 @@ use store::Command;
 
 /// The pause between two moves of leadership from or to a node. Each one restarts the partition's leases.
 const LEADERSHIP_PAUSE: Duration = Duration::from_secs(5);
-/// Overrides are announced in each round in rings of up to this many nodes, and proportionally less often in larger ones.
+/// Overrides are announced in each round in rings of up to this many nodes, and proportionally less often in
+/// larger ones.
 const ANNOUNCE_MEMBERS: usize = 32;
 /// An override is forgotten after this many announcements were missed.
 const ANNOUNCEMENTS_MISSED_MAX: u32 = 10;
@@ -81,9 +82,9 @@ pub(crate) struct LoadBalancer {
     next_leadership_move: Time,
 }
 
-/// Whether a partition could return to its computed placement without making the nodes' data less even, which would only have
-/// it moved again. The return is even if its collections are small, or if no node that gains it ends up fuller than any that
-/// loses it is now.
+/// Whether a partition could return to its computed placement without making the nodes' data less even, which
+/// would only have it moved again. The return is even if its collections are small, or if no node that gains
+/// it ends up fuller than any that loses it is now.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let computed = ctx.placement.computed().members(p.id);
     let present = p.log.members();
@@ -92,22 +93,24 @@ fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let receivers = computed.iter().filter(|n| !present.contains(n.id));
     let emptiest_sender = senders.map(|n| memory_share(n, 0)).min();
     let fullest_receiver = receivers.map(|n| memory_share(n, to_u64(p.counted.live_bytes()))).max();
-    // With the factor 2, collections count as large from half the size at which they are moved. So one whose size is near that
-    // threshold does not move back and forth.
+    // With the factor 2, collections count as large from half the size at which they are moved. So one whose
+    // size is near that threshold does not move back and forth.
     let is_large = is_placed_by_size(ctx, p, 2);
     // If no node gains it, `fullest_receiver` is `None`, which is the lowest value.
     !is_large || fullest_receiver <= emptiest_sender
 }
 
-/// Whether a member of a partition's computed placement has its replica, or could take it without having to shed it again.
+/// Whether a member of a partition's computed placement has its replica, or could take it without having to
+/// shed it again.
 fn can_take_back(ctx: &Context, p: &Partition, node: NodeRef) -> bool {
     if !ctx.member(node.id).is_responsive() {
         return false;
     }
     let bytes = to_u64(p.counted.live_bytes());
     let load = reported_load(ctx, node.id);
-    // A node sheds when its memory is fuller than `shed_above_per_mille`, and only replicas that take at least one part in
-    // `SHED_FRACTION_MIN` of it. The limits here stay well below both thresholds (invariant 3).
+    // A node sheds when its memory is fuller than `shed_above_per_mille`, and only replicas that take at
+    // least one part in `SHED_FRACTION_MIN` of it. The limits here stay well below both thresholds
+    // (invariant 3).
     let stays_uncrowded = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3;
     let is_too_small_to_shed = bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2;
     stays_uncrowded
@@ -122,7 +125,8 @@ fn replace_member(members: &mut [NodeRef], sender: NodeId, receiver: NodeRef) {
     }
 }
 
-/// Makes `receiver` the preferred leader. The order of the members determines that leader, so this only reorders them.
+/// Makes `receiver` the preferred leader. The order of the members determines that leader, so this only
+/// reorders them.
 fn prefer_as_leader(members: &mut [NodeRef], partition: PartitionId, receiver: NodeRef) {
     let preferred = ring::pick_preferred_leader(partition, members);
     if let Some(preferred_slot) = members.iter().position(|n| Some(*n) == preferred)
@@ -162,9 +166,9 @@ impl LoadBalancer {
         busy.filter_map(|(id, a)| Some((replicas.get(*id).filter(|p| p.log.is_leader())?, a.rate)))
     }
 
-    /// One round: measures, announces overrides, and starts at most one move of each kind. `room` has the memory that this node
-    /// has promised for replicas that it has accepted. The `disputed` partitions have replicas that differ, and so keep their
-    /// members.
+    /// One round: measures, announces overrides, and starts at most one move of each kind. `room` has the
+    /// memory that this node has promised for replicas that it has accepted. The `disputed` partitions have
+    /// replicas that differ, and so keep their members.
     pub(crate) fn maintain(
         &mut self,
         ctx: &mut Context,
@@ -188,8 +192,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Keeps the nodes' copies of the overrides current: takes over the changed ones from the logs of this node's partitions,
-    /// forgets those that are no longer announced, and announces its own when that is due.
+    /// Keeps the nodes' copies of the overrides current: takes over the changed ones from the logs of this
+    /// node's partitions, forgets those that are no longer announced, and announces its own when that is due.
     fn spread_overrides(&mut self, ctx: &mut Context, replicas: &Replicas, rebalancer: &mut Rebalancer) {
         for p in replicas.iter().filter(|p| p.log.is_serving()) {
             let has_changed = overrides::refresh(ctx, p);
@@ -215,7 +219,8 @@ impl LoadBalancer {
         let elapsed = ctx.now.since(self.last_round);
         self.last_round = ctx.now;
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
-        // An idle partition with an override is tracked too, because its quiet time decides when the override is removed.
+        // An idle partition with an override is tracked too, because its quiet time decides when the override
+        // is removed.
         let is_tracked = |p: &&Partition| {
             p.collection_operations > 0 || (p.log.is_leader() && !p.records.placement_override().is_empty())
         };
@@ -227,7 +232,8 @@ impl LoadBalancer {
             let operations = core::mem::take(&mut p.collection_operations);
             let rate = operations.saturating_mul(1000) / elapsed_ms;
             activity.rate = moving_average(activity.rate, rate);
-            // Only a rate far below the busy one counts as quiet, so that an override is not removed and then needed again.
+            // Only a rate far below the busy one counts as quiet, so that an override is not removed and then
+            // needed again.
             if !p.log.is_leader() || activity.rate > busy_rate(ctx) / 4 {
                 activity.quiet_since = ctx.now;
             }
@@ -288,8 +294,8 @@ impl LoadBalancer {
         }
     }
 
-    /// After this node has proposed a change of an override: restarts the partition's quiet time, and has the rebalancer carry
-    /// out the move.
+    /// After this node has proposed a change of an override: restarts the partition's quiet time, and has the
+    /// rebalancer carry out the move.
     fn on_proposed(
         &mut self,
         ctx: &mut Context,
@@ -336,7 +342,8 @@ impl LoadBalancer {
                 let own = self.load(ctx, replicas);
                 self.shedding.on_collections_offer(ctx, replicas, room, offer, load, own);
             }
-            // At the leader: `from` has accepted the offer of `sender`, and takes its place among the members.
+            // At the leader: `from` has accepted the offer of `sender`, and takes its place among the
+            // members.
             BalanceMessage::MoveReplica { partition, from: sender } => {
                 let replace = |members: &mut [NodeRef]| replace_member(members, sender, from);
                 let is_proposed = overrides::propose(ctx, replicas, partition, replace);
@@ -359,7 +366,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Accepts the leadership of a partition with this rate, if that evens out the leader loads of `sender` and this node.
+    /// Accepts the leadership of a partition with this rate, if that evens out the leader loads of `sender`
+    /// and this node.
     fn on_leadership_offer(
         &mut self,
         ctx: &mut Context,

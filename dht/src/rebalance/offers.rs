@@ -17,7 +17,8 @@ pub(super) fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
     ctx.send(to, Message::Balance(Box::new(message)));
 }
 
-/// Whether this node may make or accept an offer now. While nodes compute different placements, another one could undo the move.
+/// Whether this node may make or accept an offer now. While nodes compute different placements, another one
+/// could undo the move.
 pub(super) fn may_move(ctx: &Context) -> bool {
     ctx.phase == Phase::Member && !ctx.is_placement_provisional()
 }

@@ -28,7 +28,8 @@ use paxos::EntryPayload;
 use ring::{NodeId, NodeRef, PartitionId};
 use store::Command;
 
-/// Copies the logged override of a partition that this node leads into this node's placement. Returns whether that changed it.
+/// Copies the logged override of a partition that this node leads into this node's placement. Returns whether
+/// that changed it.
 pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
     // An empty list means that there is no override.
     let members = p.records.placement_override();
@@ -64,23 +65,25 @@ pub(super) fn is_proposed(p: &Partition) -> bool {
 /// A partition's target members, if these are its members and all respond.
 pub(super) fn settled_members(ctx: &Context, p: &Partition) -> Option<Vec<NodeRef>> {
     let (targets, present) = (ctx.target_members(p.id), p.log.members());
-    // The targets are computed from this node's copy of the override, so that copy has to match the partition's records.
+    // The targets are computed from this node's copy of the override, so that copy has to match the
+    // partition's records.
     let is_settled = ctx.placement.overrides().members(p.id) == p.records.placement_override()
         && targets.len() == present.nodes.len()
         && targets.iter().all(|n| present.contains(n.id) && ctx.member(n.id).is_responsive());
     is_settled.then_some(targets)
 }
 
-/// Whether an override may change the targets from `present` to `next`. It must not make them share more zones and processes
-/// (invariant 2), and must yield exactly `next`. It might not, because the placement ignores an override that is spread worse
-/// than the computed members, and replaces nodes that take no replicas.
+/// Whether an override may change the targets from `present` to `next`. It must not make them share more
+/// zones and processes (invariant 2), and must yield exactly `next`. It might not, because the placement
+/// ignores an override that is spread worse than the computed members, and replaces nodes that take no
+/// replicas.
 pub(super) fn is_allowed(ctx: &Context, id: PartitionId, present: &[NodeRef], next: &[NodeRef]) -> bool {
     let ids: Vec<NodeId> = next.iter().map(|n| n.id).collect();
     ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.computed().overridden(id, &ids) == next
 }
 
-/// Lets `change` edit the list of present members, and proposes the result as an override. Returns false if this node does not
-/// lead, the partition is not settled, or the result is unchanged or not allowed.
+/// Lets `change` edit the list of present members, and proposes the result as an override. Returns false if
+/// this node does not lead, the partition is not settled, or the result is unchanged or not allowed.
 pub(super) fn propose(
     ctx: &Context,
     replicas: &mut Replicas,
@@ -97,10 +100,12 @@ pub(super) fn propose(
     replicas.propose(id, Command::OverridePlacement { members: next.iter().map(|n| n.id).collect() })
 }
 
-/// The member list that cancels the moves to the targets in `called_off`: a present member stays in the place of each. `None`
-/// if the placement would not accept that list, because its nodes share more failure domains or take no replicas.
+/// The member list that cancels the moves to the targets in `called_off`: a present member stays in the place
+/// of each. `None` if the placement would not accept that list, because its nodes share more failure domains
+/// or take no replicas.
 ///
-/// For example, the present members are A, B, C, the targets are A, B, D, and D has no room. Calling off D gives A, B, C.
+/// For example, the present members are A, B, C, the targets are A, B, D, and D has no room. Calling off D
+/// gives A, B, C.
 pub(super) fn without_moves(
     ctx: &Context,
     id: PartitionId,
@@ -121,7 +126,8 @@ pub(super) fn without_moves(
     is_allowed(ctx, id, targets, &next).then_some(next)
 }
 
-/// Proposes the result of [`without_moves`]. All nodes then know that these moves will not happen, so none waits for them.
+/// Proposes the result of [`without_moves`]. All nodes then know that these moves will not happen, so none
+/// waits for them.
 pub(super) fn call_off(
     ctx: &mut Context,
     replicas: &mut Replicas,

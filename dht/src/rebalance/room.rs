@@ -23,19 +23,20 @@ use ring::members::MemberState;
 use ring::{Load, NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
-/// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
-/// requests that it serves, so that replacing a failed node never costs a second one.
+/// A node takes no new replica that would bring it above this share of its memory for data. The rest is for
+/// the requests that it serves, so that replacing a failed node never costs a second one.
 pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
-/// A safety margin of 1 % for comparisons of loads. [`is_short_of_room`] subtracts it from the limit for replicas. In
-/// `super::rules`, it is how much emptier than a nearly full sender the receiver of a replica has to stay.
+/// A safety margin of 1 % for comparisons of loads. [`is_short_of_room`] subtracts it from the limit for
+/// replicas. In `super::rules`, it is how much emptier than a nearly full sender the receiver of a replica
+/// has to stay.
 pub(super) const MARGIN_PER_MILLE_MIN: u64 = 10;
 
-/// Replaces `REPLICA_ROOM_PER_MILLE` while the reserve is open. It is above 100 % because concurrent writes can have filled the
-/// node slightly beyond its limit before it restarted.
+/// Replaces `REPLICA_ROOM_PER_MILLE` while the reserve is open. It is above 100 % because concurrent writes
+/// can have filled the node slightly beyond its limit before it restarted.
 const RESTORING_ROOM_PER_MILLE: u64 = 1020;
 
-/// How long a promise waits for the partition's leader to announce the move, which makes this node one of the *targets*, the
-/// nodes that should hold the partition. A leader that declines the move does not answer.
+/// How long a promise waits for the partition's leader to announce the move, which makes this node one of
+/// the *targets*, the nodes that should hold the partition. A leader that declines the move does not answer.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Room for a replica whose offer this node has accepted.
@@ -94,7 +95,8 @@ impl Room {
     /// Forgets the promises whose replicas have arrived, or will not.
     pub(super) fn expire_promises(&mut self, ctx: &Context, replicas: &Replicas) {
         self.promises.retain(|id, promise| {
-            // Once the leader has announced the move, this node is a target, and the transfer may take any time.
+            // Once the leader has announced the move, this node is a target, and the transfer may take any
+            // time.
             let is_expected = ctx.now.since(promise.at) < PROMISE_TIMEOUT
                 || super::is_in(&ctx.target_members(*id), &ctx.me);
             is_expected && replicas.get(*id).is_none()
@@ -103,8 +105,9 @@ impl Room {
 
     /// This node's load as [`has_room`] is to see it, here and at the senders.
     ///
-    /// Senders know only one rule: a replica fits up to 85 % of the reported limit. No field of a [`Load`] says that the reserve is
-    /// open, so the node scales the limit instead. With 1,000 MB, it reports 1,200 MB, of which 85 % are the 1,020 MB that it takes.
+    /// Senders know only one rule: a replica fits up to 85 % of the reported limit. No field of a [`Load`]
+    /// says that the reserve is open, so the node scales the limit instead. With 1,000 MB, it reports 1,200
+    /// MB, of which 85 % are the 1,020 MB that it takes.
     pub(crate) fn reported(&self, load: Load, overhead_bytes: usize) -> Load {
         if !self.is_reserve_open {
             return load;
@@ -126,8 +129,8 @@ pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
     load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
 }
 
-/// Whether a node reports too little room to be sure of taking a partition. This is the opposite of [`has_room`] with a safety
-/// margin, because a node that is right at its limit may refuse the snapshot.
+/// Whether a node reports too little room to be sure of taking a partition. This is the opposite of
+/// [`has_room`] with a safety margin, because a node that is right at its limit may refuse the snapshot.
 pub(crate) fn is_short_of_room(ctx: &Context, id: NodeId, p: &Partition) -> bool {
     let load = reported_load(ctx, id);
     load != Load::default()
@@ -145,7 +148,8 @@ pub(super) fn is_leaving(ctx: &Context, id: NodeId) -> bool {
     ctx.member_info(id).is_some_and(|m| m.state == MemberState::Leaving)
 }
 
-/// Whether a partition's data would be lost without a new replica: every live member is memory-only and leaving.
+/// Whether a partition's data would be lost without a new replica: every live member is memory-only and
+/// leaving.
 pub(crate) fn is_last_copy(ctx: &Context, p: &Partition) -> bool {
     let loses_copy =
         |n: &NodeRef| !n.id.is_durable() && (is_leaving(ctx, n.id) || !ctx.member(n.id).is_live());
@@ -161,7 +165,8 @@ mod tests {
         let (promised, other) = (PartitionId(1), PartitionId(2));
         let mut room = Room::default();
         room.promise(Time(0), promised, 40, 950);
-        // The used bytes of 1,000, the bytes to add, and whether they fit for any replica and for the promised one.
+        // The used bytes of 1,000, the bytes to add, and whether they fit for any replica and for the
+        // promised one.
         let table = [
             (0, 850, true, true),
             (810, 40, true, true),

@@ -20,46 +20,52 @@ use ring::Load;
 
 /// The receiver of a replica stays at or below this share of the sender's data.
 const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
-/// The same for a leadership and the sender's rate. The margin is smaller, because such a move copies no data, and only
-/// the partition's other members can receive it.
+/// The same for a leadership and the sender's rate. The margin is smaller, because such a move copies no
+/// data, and only the partition's other members can receive it.
 const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
-/// A partition counts towards its leader's load once its rate is the configured `busy_operations_per_second` divided by this.
+/// A partition counts towards its leader's load once its rate is the configured `busy_operations_per_second`
+/// divided by this.
 const COUNTED_RATE_DIVISOR: u64 = 5;
-/// The usual margin of `has_capacity` is the share above which nodes shed, divided by this. By default that is 60 % / 12 = 5 %.
+/// The usual margin of `has_capacity` is the share above which nodes shed, divided by this. By default that
+/// is 60 % / 12 = 5 %.
 const MARGIN_DIVISOR: u64 = 12;
 /// The fractional bits of the fixed-point numbers that [`share_with`] returns.
 const SHARE_BITS: u32 = 48;
 
-/// Whether a node with this `load` may take `bytes` from a sender whose share is `sender_per_mille`. It has to stay below that
-/// share by a margin.
+/// Whether a node with this `load` may take `bytes` from a sender whose share is `sender_per_mille`. It has
+/// to stay below that share by a margin.
 ///
-/// In a nearly full cluster, no node is emptier by the usual margin. So the margin is at most a third of what the sender has
-/// free, but at least 1 %, and the usual limit of 85 % for new replicas does not apply. For example, a sender at 85 % may fill
-/// a receiver up to 80 %, and one at 97 % up to 96 %.
+/// In a nearly full cluster, no node is emptier by the usual margin. So the margin is at most a third of what
+/// the sender has free, but at least 1 %, and the usual limit of 85 % for new replicas does not apply. For
+/// example, a sender at 85 % may fill a receiver up to 80 %, and one at 97 % up to 96 %.
 pub(super) fn has_capacity(config: &Config, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
     let after = load.per_mille_with(bytes);
     let margin = config.shed_above_per_mille.div_ceil(MARGIN_DIVISOR);
-    // A sender can be above 100 %, for example with a replica that it could not refuse. A receiver must not follow it there.
+    // A sender can be above 100 %, for example with a replica that it could not refuse. A receiver must not
+    // follow it there.
     let sender_per_mille = sender_per_mille.min(1000);
     let narrow_margin = ((1000 - sender_per_mille) / 3).max(MARGIN_PER_MILLE_MIN);
     after.saturating_add(margin.min(narrow_margin)) <= sender_per_mille
 }
 
-/// The used share of a node's memory for data after adding `more_bytes`, finely enough for a nearly empty node.
+/// The used share of a node's memory for data after adding `more_bytes`, finely enough for a nearly empty
+/// node.
 pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
     let used = (u128::from(load.data_bytes) + u128::from(more_bytes)) << SHARE_BITS;
     // A huge limit is capped, so that each byte still changes the share.
     used / u128::from(load.data_bytes_max.clamp(1, 1 << SHARE_BITS))
 }
 
-/// Whether a partition's collections are large enough to be moved for the sake of even data. `factor` divides the threshold: a
-/// move needs 1, and the test for moving back uses 2, so that a size near the threshold does not cause moves back and forth.
+/// Whether a partition's collections are large enough to be moved for the sake of even data. `factor` divides
+/// the threshold: a move needs 1, and the test for moving back uses 2, so that a size near the threshold does
+/// not cause moves back and forth.
 pub(super) fn is_placed_by_size(ctx: &Context, p: &Partition, factor: usize) -> bool {
     let data_bytes = p.records.collections().iter().map(|(_, c)| c.data_bytes()).sum::<usize>();
     data_bytes.saturating_mul(factor) >= ctx.config.spread_bytes_min
 }
 
-/// Whether moving `bytes` evens out the data of two nodes, of which the receiver does not become short of memory.
+/// Whether moving `bytes` evens out the data of two nodes, of which the receiver does not become short of
+/// memory.
 pub(super) fn evens_data(ctx: &Context, sender: Load, receiver: Load, bytes: u64) -> bool {
     share_with(receiver, bytes) * 100 <= share_with(sender, 0) * REPLICA_RECEIVER_PERCENT_MAX
         && receiver.per_mille_with(bytes) <= ctx.config.shed_above_per_mille.min(REPLICA_ROOM_PER_MILLE)

@@ -61,8 +61,9 @@ pub(super) struct Offer {
 /// A replica that this node could offer. The lowest is the best, so the order of the fields matters.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReplicaMove {
-    /// The receiver's place in [`Shedding::tried`]. A receiver that was not tried (`None`) sorts first, and then the one that was
-    /// tried longest ago. Otherwise the emptiest node would get every offer, even if it keeps declining.
+    /// The receiver's place in [`Shedding::tried`]. A receiver that was not tried (`None`) sorts first, and
+    /// then the one that was tried longest ago. Otherwise the emptiest node would get every offer, even if it
+    /// keeps declining.
     place_in_tried: Option<usize>,
     /// The used share of the fuller of the two nodes after the move.
     fuller_share: u128,
@@ -74,7 +75,8 @@ struct ReplicaMove {
     bytes: u64,
 }
 
-/// This node as the maker of an offer. What it offers, and to which nodes, depends on whether it is short of memory.
+/// This node as the maker of an offer. What it offers, and to which nodes, depends on whether it is short of
+/// memory.
 struct Offerer {
     /// Its load without the replicas that it has already shed, since those are about to go.
     load: Load,
@@ -135,8 +137,9 @@ pub(super) struct Shedding {
 }
 
 impl Shedding {
-    /// Offers the replica whose move leaves the fuller of the two nodes with the most room. `load` is this node's. The
-    /// `disputed` partitions are not moved: their replicas have different contents, and this one may be the only good one.
+    /// Offers the replica whose move leaves the fuller of the two nodes with the most room. `load` is this
+    /// node's. The `disputed` partitions are not moved: their replicas have different contents, and this one
+    /// may be the only good one.
     pub(super) fn offer(
         &mut self,
         ctx: &mut Context,
@@ -146,7 +149,8 @@ impl Shedding {
         disputed: &[PartitionId],
     ) {
         let offerer = Offerer::new(ctx, replicas, load);
-        // This node would keep a replica from which a backup is being read, so moving it would only fill the receiver.
+        // This node would keep a replica from which a backup is being read, so moving it would only fill the
+        // receiver.
         let unpinned = replicas.iter().filter(|p| !p.records.has_backup_pins());
         let mut candidates: Vec<&Partition> = unpinned.filter(|p| offerer.is_worth_moving(ctx, p)).collect();
         if candidates.is_empty() {
@@ -177,11 +181,12 @@ impl Shedding {
     /// Removes from `tried` the receivers that should no longer wait for the others to get an offer.
     fn forget_tried(&mut self, ctx: &Context, is_short_of_memory: bool) {
         if !is_short_of_memory {
-            // Only the last receiver is kept, so that the two best ones take turns. A node accepts one `OfferCollections` in each
-            // round, so the best one may be busy with another sender's.
+            // Only the last receiver is kept, so that the two best ones take turns. A node accepts one
+            // `OfferCollections` in each round, so the best one may be busy with another sender's.
             self.tried.drain(..self.tried.len().saturating_sub(1));
         } else if self.last_offered.is_some_and(|id| !is_target(ctx, id)) {
-            // This node is no longer a target of the partition that it offered last, so that offer was accepted.
+            // This node is no longer a target of the partition that it offered last, so that offer was
+            // accepted.
             self.tried.clear();
         }
     }
@@ -196,7 +201,8 @@ impl Shedding {
     ) -> Option<ReplicaMove> {
         let mut moves = Vec::new();
         for p in candidates {
-            // A partition moves only if it has a leader, and its `present` members are its targets and all respond.
+            // A partition moves only if it has a leader, and its `present` members are its targets and all
+            // respond.
             let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
                 continue;
             };
@@ -205,7 +211,8 @@ impl Shedding {
             for to in receivers.iter().filter(|m| offerer.can_give(ctx, m, bytes)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
-                // Among other things, a move must not worsen the spread of the replicas over zones and processes.
+                // Among other things, a move must not worsen the spread of the replicas over zones and
+                // processes.
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
                     let receiver_share = share_with(to.load, bytes);
                     moves.push(ReplicaMove {
@@ -223,7 +230,8 @@ impl Shedding {
         moves.into_iter().min()
     }
 
-    /// Handles `OfferCollections`, whose sender only wants to even out the data. `sender` and `own` are the two nodes' loads.
+    /// Handles `OfferCollections`, whose sender only wants to even out the data. `sender` and `own` are the
+    /// two nodes' loads.
     pub(super) fn on_collections_offer(
         &mut self,
         ctx: &mut Context,
@@ -233,8 +241,8 @@ impl Shedding {
         sender: Load,
         own: Load,
     ) {
-        // No node is short of memory, so one move in each round is enough. No room is promised, because `evens_data` keeps this
-        // node within the usual 85 %.
+        // No node is short of memory, so one move in each round is enough. No room is promised, because
+        // `evens_data` keeps this node within the usual 85 %.
         if self.next_collections_accept <= ctx.now
             && evens_data(ctx, sender, room.with_promised(replicas, own), offer.bytes)
             && may_accept(ctx, replicas, room, offer)
@@ -245,7 +253,8 @@ impl Shedding {
     }
 }
 
-/// Handles an offer from a node that is short of memory, of which it uses `sender_per_mille`. `own` is this node's load.
+/// Handles an offer from a node that is short of memory, of which it uses `sender_per_mille`. `own` is this
+/// node's load.
 pub(super) fn on_offer(
     ctx: &mut Context,
     replicas: &Replicas,
@@ -257,7 +266,8 @@ pub(super) fn on_offer(
     let own = room.with_promised(replicas, own);
     if has_capacity(&ctx.config, own, offer.bytes, sender_per_mille) && may_accept(ctx, replicas, room, offer)
     {
-        // Writes may fill this node further before the snapshot arrives. The promise holds until it is as full as the sender.
+        // Writes may fill this node further before the snapshot arrives. The promise holds until it is as
+        // full as the sender.
         let per_mille_max = sender_per_mille.min(1000);
         room.promise(ctx.now, offer.partition, offer.bytes, per_mille_max);
         accept(ctx, offer);
@@ -288,17 +298,18 @@ fn is_refusing(ctx: &Context, id: NodeId) -> bool {
     ctx.member_info(id).and_then(|m| m.health.as_ref()).is_some_and(|health| health.replicas_refused > 0)
 }
 
-/// The size of the replicas that this node has shed, and still holds. Their receivers have promised the room, so they will go.
+/// The size of the replicas that this node has shed, and still holds. Their receivers have promised the room,
+/// so they will go.
 fn shed_bytes(ctx: &Context, replicas: &Replicas) -> u64 {
     let is_shed = |p: &&Partition| !p.records.placement_override().is_empty() && !is_target(ctx, p.id);
     to_u64(replicas.iter().filter(is_shed).map(|p| p.counted.live_bytes()).sum())
 }
 
-/// Whether this node's load is a sound basis for a move: none of its replicas is about to leave, and none is about to arrive.
-/// Promised replicas are the exception, since they count as load already (invariant 2).
+/// Whether this node's load is a sound basis for a move: none of its replicas is about to leave, and none is
+/// about to arrive. Promised replicas are the exception, since they count as load already (invariant 2).
 ///
-/// A replica whose move is blocked counts as staying. It may be blocked for as long as the cluster is nearly full, and waiting
-/// for it would stop the nodes that most need to shed.
+/// A replica whose move is blocked counts as staying. It may be blocked for as long as the cluster is nearly
+/// full, and waiting for it would stop the nodes that most need to shed.
 fn is_load_steady(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
     // A node that is refusing replicas will not get those that it lacks.
     let refuses = is_refusing(ctx, ctx.me.id);
@@ -314,7 +325,8 @@ fn is_load_steady(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
 fn is_move_blocked(ctx: &Context, p: &Partition) -> bool {
     let takes_none = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
     let (targets, present) = (ctx.target_members(p.id), p.log.members());
-    // A leader normally drops surplus members at once. It keeps them all while their replicas have different contents.
+    // A leader normally drops surplus members at once. It keeps them all while their replicas have different
+    // contents.
     let keeps_surplus = present.nodes.len() > targets.len();
     keeps_surplus || targets.iter().any(|n| !present.contains(n.id) && takes_none(n))
 }

@@ -41,7 +41,8 @@ pub(crate) struct HistoryShortages {
 }
 
 impl HistoryShortages {
-    /// Records that a node with this load has no room for a replica. Returns whether a compaction can change that.
+    /// Records that a node with this load has no room for a replica. Returns whether a compaction can change
+    /// that.
     pub(super) fn record(&mut self, now: Time, node: NodeId, load: Load, p: &Partition) -> bool {
         let Some(bytes_max) = history_bytes_max(load, p) else { return false };
         self.chosen.retain(|_, shortage| now.since(shortage.found_at) < FORGET_AFTER);
@@ -62,8 +63,8 @@ impl HistoryShortages {
     }
 }
 
-/// The history that a replica may keep: half of the room that its live data leaves at the receiver. The other half is for the
-/// writes during the transfer. `None` if not even the live data fits.
+/// The history that a replica may keep: half of the room that its live data leaves at the receiver. The other
+/// half is for the writes during the transfer. `None` if not even the live data fits.
 fn history_bytes_max(load: Load, p: &Partition) -> Option<usize> {
     let live_bytes = p.records.bytes().saturating_sub(p.records.history_bytes());
     // A node takes new replicas only up to a share of its memory for data.

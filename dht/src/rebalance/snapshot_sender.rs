@@ -47,35 +47,40 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use transfer::{OutgoingTransfer, SnapshotLane, TransferFault};
 
-/// The chunk number of a probe. It is out of sequence, and receivers of all releases answer such a chunk with an ack.
+/// The chunk number of a probe. It is out of sequence, and receivers of all releases answer such a chunk with
+/// an ack.
 pub(super) const PROBE_NUMBER: u32 = u32::MAX;
 /// How often transfers are checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(300);
-/// The most transfers to one node that take turns. With several, small snapshots need not wait for a large one.
+/// The most transfers to one node that take turns. With several, small snapshots need not wait for a large
+/// one.
 const INTERLEAVED_MAX: usize = 4;
-/// The window grows by its configured size for each 50 ms of round trip, up to [`WINDOW_FACTOR_MAX`] times that size, so that a
-/// long link stays busy.
+/// The window grows by its configured size for each 50 ms of round trip, up to [`WINDOW_FACTOR_MAX`] times
+/// that size, so that a long link stays busy.
 const WINDOW_ROUND_TRIP_MS: u128 = 50;
 const WINDOW_FACTOR_MAX: usize = 8;
 /// The most doublings of the pause after a transfer that was outrun or timed out.
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// The remaining time is estimated once this much has arrived.
 const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
-/// A transfer survives a silence of this many times `snapshot_timeout`. Waiting so long is cheap, because a side that gives up
-/// sends `SnapshotAbort`, which ends the wait.
+/// A transfer survives a silence of this many times `snapshot_timeout`. Waiting so long is cheap, because a
+/// side that gives up sends `SnapshotAbort`, which ends the wait.
 const OUTAGE_TIMEOUTS: u32 = 15;
-/// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for new data.
+/// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for
+/// new data.
 const AHEAD_PER_HEADROOM: usize = 2;
-/// The chunks are dropped when new data has shrunk the headroom so far that they take more than this many times their limit.
+/// The chunks are dropped when new data has shrunk the headroom so far that they take more than this many
+/// times their limit.
 const AHEAD_EXCESS_FACTOR: usize = 2;
 
-/// How long the other side of a transfer may be silent: `OUTAGE_TIMEOUTS` timeouts. The last of them is `Timing::SnapshotChunk`,
-/// which also allows for the round trip to that node.
+/// How long the other side of a transfer may be silent: `OUTAGE_TIMEOUTS` timeouts. The last of them is
+/// `Timing::SnapshotChunk`, which also allows for the round trip to that node.
 pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
     ctx.config.snapshot_timeout * (OUTAGE_TIMEOUTS - 1) + ctx.timeout(Timing::SnapshotChunk(id))
 }
 
-/// Whether a transfer continues although its peer is suspected: it has run for so long that a restart would cost too much.
+/// Whether a transfer continues although its peer is suspected: it has run for so long that a restart would
+/// cost too much.
 pub(super) fn outlasts_suspicion(ctx: &Context, id: NodeId, began: Time) -> bool {
     !ctx.member(id).is_gone() && ctx.now.since(began) > ctx.config.snapshot_timeout
 }
@@ -87,13 +92,16 @@ fn window_bytes(ctx: &Context, to: NodeId) -> usize {
     ctx.config.snapshot_in_flight_bytes_max * factor.min(WINDOW_FACTOR_MAX)
 }
 
-/// How many more bytes may be built ahead, if `ahead_bytes` are built and their limit is `ahead_bytes_max` at present.
+/// How many more bytes may be built ahead, if `ahead_bytes` are built and their limit is `ahead_bytes_max` at
+/// present.
 ///
-/// The chunks use up the headroom, so their limit falls as they grow. For example, with a headroom of 90 MB and no chunks, the
-/// limit is 180 MB, but only 60 MB may be built: that leaves a headroom of 30 MB, and so a limit of 60 MB.
+/// The chunks use up the headroom, so their limit falls as they grow. For example, with a headroom of 90 MB
+/// and no chunks, the limit is 180 MB, but only 60 MB may be built: that leaves a headroom of 30 MB, and so a
+/// limit of 60 MB.
 fn room_ahead_bytes(ctx: &Context, replicas: &Replicas, ahead_bytes: usize, ahead_bytes_max: usize) -> usize {
-    // *Reclaimable* memory holds old revisions and retained log entries, which the node frees when they exceed a budget. The
-    // chunks also have to fit into the unused part of that budget, because the memory beyond it is needed for new writes.
+    // *Reclaimable* memory holds old revisions and retained log entries, which the node frees when they
+    // exceed a budget. The chunks also have to fit into the unused part of that budget, because the memory
+    // beyond it is needed for new writes.
     let unused_budget_bytes =
         replicas.reclaimable_bytes_max(ctx).saturating_sub(replicas.reclaimable_bytes());
     // Each byte that is built closes the gap to the limit by 1, and lowers the limit by `AHEAD_PER_HEADROOM`.
@@ -123,7 +131,8 @@ pub(crate) enum Purpose {
 impl Purpose {
     const FIRST_COPY: Purpose = Purpose::Learner { other_copies: 0 };
 
-    /// Transfers start in this order, lowest first. A lagging member ranks like a partition that has one other copy.
+    /// Transfers start in this order, lowest first. A lagging member ranks like a partition that has one
+    /// other copy.
     fn rank(self) -> usize {
         match self {
             Purpose::CatchUp => 1,
@@ -146,11 +155,13 @@ struct Destination {
     lane: SnapshotLane,
     /// The transfers that were asked for and have not started.
     wanted: BTreeMap<PartitionId, WantedSnapshot>,
-    /// The partition after the one that started last. The search in `wanted` begins there, so that none of equal rank starves.
+    /// The partition after the one that started last. The search in `wanted` begins there, so that none of
+    /// equal rank starves.
     search_from: PartitionId,
     /// The transfers that have started, and that the receiver has not installed yet.
     running: BTreeMap<PartitionId, OutgoingTransfer>,
-    /// The running transfers that may have a chunk to send, in the order in which they send one. The others only wait for acks.
+    /// The running transfers that may have a chunk to send, in the order in which they send one. The others
+    /// only wait for acks.
     turns: VecDeque<PartitionId>,
     backoffs: BTreeMap<PartitionId, TransferBackoff>,
     /// When the first transfer was asked for. The estimate of the remaining time uses the rate since then.
@@ -170,12 +181,14 @@ impl Destination {
         }
     }
 
-    /// Sends one chunk of each transfer in turn, and starts further transfers, until the link or the window is full.
+    /// Sends one chunk of each transfer in turn, and starts further transfers, until the link or the window
+    /// is full.
     fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         let to = self.lane.to.id;
         let window_bytes = window_bytes(ctx, to);
         while ctx.links.has_room(to, Class::Snapshot) {
-            // A full window stops only new chunks. A lost chunk is counted in the window already, so it can still be sent again.
+            // A full window stops only new chunks. A lost chunk is counted in the window already, so it can
+            // still be sent again.
             let has_window_room = self.lane.window_used_bytes < window_bytes;
             if has_window_room && self.turns.len() < INTERLEAVED_MAX {
                 self.start_next(ctx, replicas, has_first_copies);
@@ -193,7 +206,8 @@ impl Destination {
         }
     }
 
-    /// Lets the transfers that writes outrun build up to `room_bytes` of chunks ahead. Returns the bytes that are left.
+    /// Lets the transfers that writes outrun build up to `room_bytes` of chunks ahead. Returns the bytes that
+    /// are left.
     fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut room_bytes: usize) -> usize {
         let mut faults = Vec::new();
         for (id, transfer) in &mut self.running {
@@ -221,7 +235,8 @@ impl Destination {
         while let Some((id, purpose)) = self.most_wanted(has_first_copies) {
             self.wanted.remove(&id);
             let to = self.lane.to;
-            // While the request has waited, this node may have lost the leadership, or the learner may have become a member.
+            // While the request has waited, this node may have lost the leadership, or the learner may have
+            // become a member.
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
                 && (purpose == Purpose::CatchUp || (p.log.is_leader() && !p.log.members().contains(to.id)))
             {
@@ -258,8 +273,8 @@ impl Destination {
         }
     }
 
-    /// Ends a transfer and notifies the receiver. It may start again only after a pause, unless the fault is `Interrupted`, as
-    /// when the receiver is suspected.
+    /// Ends a transfer and notifies the receiver. It may start again only after a pause, unless the fault is
+    /// `Interrupted`, as when the receiver is suspected.
     fn fail(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, fault: TransferFault) {
         let Some(transfer) = self.running.get(&id).map(|t| t.id) else { return };
         // A receiver that has refused the transfer has dropped it already.
@@ -274,15 +289,16 @@ impl Destination {
         if fault != TransferFault::Interrupted {
             let backoff = self.backoffs.entry(id).or_default();
             let pauses = Backoff::doubling(ctx.config.snapshot_timeout, BACKOFF_DOUBLINGS_MAX);
-            // A refusal costs little, and the receiver may have room soon, so the pause after it does not grow.
+            // A refusal costs little, and the receiver may have room soon, so the pause after it does not
+            // grow.
             backoff.failures = if fault == TransferFault::Refused { 0 } else { backoff.failures + 1 };
             backoff.fault = Some(fault);
             backoff.until = ctx.now + pauses.delay(backoff.failures);
         }
     }
 
-    /// The progress to show to operators, or `None` if nothing is pending. An outrun transfer counts as pending during its
-    /// pause.
+    /// The progress to show to operators, or `None` if nothing is pending. An outrun transfer counts as
+    /// pending during its pause.
     fn status(&self, now: Time, replicas: &Replicas) -> Option<TransferStatus> {
         let outrun =
             self.backoffs.iter().filter(|(_, b)| b.fault == Some(TransferFault::Outrun)).map(|(id, _)| id);
@@ -336,7 +352,8 @@ impl Destination {
         self.forget_expired(ctx);
     }
 
-    /// Drops the requests that were not repeated in time, and the backoffs of transfers that are no longer asked for.
+    /// Drops the requests that were not repeated in time, and the backoffs of transfers that are no longer
+    /// asked for.
     fn forget_expired(&mut self, ctx: &Context) {
         let (now, request_valid_for) = (ctx.now, 2 * ctx.config.snapshot_timeout);
         let valid_for = |w: &WantedSnapshot| match w.purpose {
@@ -413,7 +430,8 @@ impl SnapshotSender {
             || self.destinations.keys().any(is_crossing)
     }
 
-    /// Asks for a transfer, which starts when its turn comes. The caller repeats this for as long as it is needed.
+    /// Asks for a transfer, which starts when its turn comes. The caller repeats this for as long as it is
+    /// needed.
     pub(crate) fn request(&mut self, ctx: &Context, id: PartitionId, to: NodeRef, purpose: Purpose) {
         let destination = self.destinations.entry(to.id).or_insert_with(|| Destination::new(to, id, ctx.now));
         if !destination.running.contains_key(&id)
@@ -436,8 +454,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Builds chunks ahead as far as memory allows. Clients' data has the first claim on memory, then these chunks, and then old
-    /// revisions, which are compacted to make room.
+    /// Builds chunks ahead as far as memory allows. Clients' data has the first claim on memory, then these
+    /// chunks, and then old revisions, which are compacted to make room.
     fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let ahead_bytes = self.ahead_bytes();
         let mut transfers = self.destinations.values().flat_map(|d| d.running.values());
@@ -454,8 +472,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Handles an ack of the first `chunks` chunks. `installed_at` is the snapshot's log index once the receiver has installed
-    /// it. Returns whether this ack has completed the transfer.
+    /// Handles an ack of the first `chunks` chunks. `installed_at` is the snapshot's log index once the
+    /// receiver has installed it. Returns whether this ack has completed the transfer.
     pub(crate) fn on_ack(
         &mut self,
         ctx: &mut Context,
@@ -474,8 +492,8 @@ impl SnapshotSender {
         if destination.lane.acked_bytes > acked_bytes_before {
             self.acked_at = Some(ctx.now);
         }
-        // Once the snapshot is installed, a fault in `result` no longer matters. Until then, the ack may have shown a chunk to be
-        // lost, which gives the transfer something to send again.
+        // Once the snapshot is installed, a fault in `result` no longer matters. Until then, the ack may have
+        // shown a chunk to be lost, which gives the transfer something to send again.
         let Some(index) = installed_at else {
             if let Err(fault) = result {
                 destination.fail(ctx, replicas, id, fault);

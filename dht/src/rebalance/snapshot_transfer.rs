@@ -60,7 +60,8 @@ impl IncomingTransfer {
         ctx.member(self.from.id).is_live() && ctx.now.since(self.last_chunk_at) < timeout
     }
 
-    /// Takes the next chunk, whose size is `bytes`, and writes it to the WAL. Returns the records if they are now complete.
+    /// Takes the next chunk, whose size is `bytes`, and writes it to the WAL. Returns the records if they are
+    /// now complete.
     fn receive(&mut self, ctx: &mut Context, chunk: SnapshotChunk, bytes: usize) -> Option<Records> {
         self.last_chunk_at = ctx.now;
         self.bytes += bytes;
@@ -69,8 +70,8 @@ impl IncomingTransfer {
             journal.write_chunk(stream, chunk.clone());
         }
         let records = self.receiver.receive(chunk);
-        // A key that is written during the transfer is sent again. Counting each copy would make this node refuse a replica
-        // that fits.
+        // A key that is written during the transfer is sent again. Counting each copy would make this node
+        // refuse a replica that fits.
         let replaced_bytes = self.receiver.take_replaced_bytes().min(self.bytes);
         self.bytes -= replaced_bytes;
         records
@@ -102,8 +103,9 @@ pub(crate) struct SnapshotTransfers {
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
     /// Recently completed transfers, kept in case the final ack is lost.
     completed: BTreeMap<PartitionId, CompletedTransfer>,
-    /// The partitions whose next snapshot is required, because this node has asked for it (`request_snapshot`) or a sender has
-    /// announced a last copy (`on_last_copy`), each with the time of that.
+    /// The partitions whose next snapshot is required, because this node has asked for it
+    /// (`request_snapshot`) or a sender has announced a last copy (`on_last_copy`), each with the time of
+    /// that.
     requested: BTreeMap<PartitionId, Time>,
     /// When this node last had no room for each of these partitions.
     refused: BTreeMap<PartitionId, Time>,
@@ -132,8 +134,8 @@ impl SnapshotTransfers {
         self.incoming.values().filter_map(|t| Some(t.stream?.start)).min()
     }
 
-    /// Handles a chunk, and installs the snapshot after the last one. Only that chunk comes with the state of the `log`.
-    /// `transfer` is the id that the sender has given to the transfer.
+    /// Handles a chunk, and installs the snapshot after the last one. Only that chunk comes with the state of
+    /// the `log`. `transfer` is the id that the sender has given to the transfer.
     pub(crate) fn on_chunk(
         &mut self,
         ctx: &mut Context,
@@ -184,7 +186,8 @@ impl SnapshotTransfers {
         self.finish_transfer(ctx, replicas, from, (partition, transfer), received);
     }
 
-    /// Ends a transfer by installing its snapshot. The sender gets the final ack, or a refusal if `replicas` does not take it.
+    /// Ends a transfer by installing its snapshot. The sender gets the final ack, or a refusal if `replicas`
+    /// does not take it.
     fn finish_transfer(
         &mut self,
         ctx: &mut Context,
@@ -223,7 +226,8 @@ impl SnapshotTransfers {
             .journal
             .as_ref()
             .map(|journal| journal.open_stream(partition, StreamKind::Incoming, stream_id));
-        // A damaged replica has lost its records but kept its votes, so it needs the snapshot as a member does.
+        // A damaged replica has lost its records but kept its votes, so it needs the snapshot as a member
+        // does.
         let is_required = self.requested.contains_key(&partition)
             || replicas.damaged.contains_key(&partition)
             || is_member(ctx, replicas, partition);
@@ -242,8 +246,9 @@ impl SnapshotTransfers {
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
 
-    /// Whether a chunk is the next of its transfer, and the disk can take it now. If not, this may answer the sender: a
-    /// duplicate or a probe gets an ack, and a transfer is refused if another sender is active or the disk has no space.
+    /// Whether a chunk is the next of its transfer, and the disk can take it now. If not, this may answer the
+    /// sender: a duplicate or a probe gets an ack, and a transfer is refused if another sender is active or
+    /// the disk has no space.
     fn admit_or_answer(
         &mut self,
         ctx: &mut Context,
@@ -265,12 +270,14 @@ impl SnapshotTransfers {
             }
             Some(_) | None => 0,
         };
-        // Chunks would pile up in memory while the disk is behind. The sender's probe finds this one missing later.
+        // Chunks would pile up in memory while the disk is behind. The sender's probe finds this one missing
+        // later.
         if ctx.is_disk_stalled() || ctx.is_batch_full(chunk.size_bytes()) {
             return false;
         }
         if chunk.number != chunks {
-            // The chunks behind a lost one get no ack, because the sender would mistake it for the answer to its probe.
+            // The chunks behind a lost one get no ack, because the sender would mistake it for the answer to
+            // its probe.
             let is_duplicate = chunk.number < chunks;
             if is_duplicate || chunk.number == PROBE_NUMBER {
                 send_ack(ctx, from, (partition, transfer), chunks, None);
@@ -286,11 +293,12 @@ impl SnapshotTransfers {
         fits
     }
 
-    /// Whether the transfer of a partition may take `bytes` more memory. If they do not fit, there are three cases:
+    /// Whether the transfer of a partition may take `bytes` more memory. If they do not fit, there are three
+    /// cases:
     ///
     /// - An optional transfer is dropped, and the result is false.
-    /// - A member that has asked for the snapshot frees its old records first. The result is false while it cannot do that, for
-    ///   example because its votes are not written yet.
+    /// - A member that has asked for the snapshot frees its old records first. The result is false while it
+    ///   cannot do that, for example because its votes are not written yet.
     /// - Any other required transfer exceeds the limit (invariant 4).
     fn make_room(
         &mut self,
@@ -301,12 +309,12 @@ impl SnapshotTransfers {
     ) -> bool {
         let (used_bytes, limit_bytes) = (replicas.live_bytes() + self.incoming_bytes, ctx.data_bytes_max());
         if self.incoming.get(&partition).is_some_and(|t| t.is_required) {
-            // `used_bytes` includes what timers and the allocator add to the data. That overhead alone is no reason to drop a
-            // member's records.
+            // `used_bytes` includes what timers and the allocator add to the data. That overhead alone is no
+            // reason to drop a member's records.
             let needs_room = used_bytes - replicas.overhead_bytes() + bytes > limit_bytes
                 && is_member(ctx, replicas, partition);
-            // A member asks for a snapshot only when its records are outdated. A snapshot that it has not asked for may be
-            // older than its records, so those stay.
+            // A member asks for a snapshot only when its records are outdated. A snapshot that it has not
+            // asked for may be older than its records, so those stay.
             let is_lagging = self.requested.contains_key(&partition);
             if needs_room && is_lagging {
                 return replicas.drop_records(ctx, partition);
@@ -315,8 +323,9 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        // `has_room` is the rule that the sender has applied too, to the load as this node reports it: a new replica has to
-        // leave a reserve free. One that this node has promised to take from a fuller node (`shedding`) may use that reserve.
+        // `has_room` is the rule that the sender has applied too, to the load as this node reports it: a new
+        // replica has to leave a reserve free. One that this node has promised to take from a fuller node
+        // (`shedding`) may use that reserve.
         let fits = has_room(self.room.reported(load, replicas.overhead_bytes()), bytes)
             || self.room.has_promised_room(partition, load, bytes);
         if fits && !ctx.disk.is_full() {
@@ -358,8 +367,8 @@ impl SnapshotTransfers {
     ) {
         let may_fit =
             space::may_fit_snapshot(ctx, partition, replicas.get(partition).map_or(0, |p| p.records.bytes()));
-        // A request is repeated at most once per interval, and not while a snapshot is arriving or the disk has no space for
-        // one.
+        // A request is repeated at most once per interval, and not while a snapshot is arriving or the disk
+        // has no space for one.
         let is_due = self.requested.get(&partition).is_none_or(|at| ctx.now.since(*at) >= CHECK_INTERVAL);
         if is_due && !self.is_arriving(ctx, partition) && may_fit {
             self.requested.insert(partition, ctx.now);
@@ -379,8 +388,8 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Drops the transfers from a node that the failure detector suspects. One that has run for long would be costly to
-    /// restart, so it is dropped only once its sender is gone for good.
+    /// Drops the transfers from a node that the failure detector suspects. One that has run for long would be
+    /// costly to restart, so it is dropped only once its sender is gone for good.
     pub(crate) fn on_node_lost(&mut self, ctx: &Context, node: NodeId) {
         self.retain_transfers(|_, t| t.from.id != node || outlasts_suspicion(ctx, node, t.began));
     }
@@ -396,7 +405,8 @@ impl SnapshotTransfers {
         self.incoming_bytes = self.incoming.values().map(|t| t.bytes).sum();
     }
 
-    /// Drops the transfers and requests that have timed out. The periodic check stops when nothing is left to time.
+    /// Drops the transfers and requests that have timed out. The periodic check stops when nothing is left to
+    /// time.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         ctx.garbage.append(core::mem::take(&mut self.garbage));
         if self.next_check.is_none_or(|at| at > ctx.now) {
@@ -409,7 +419,8 @@ impl SnapshotTransfers {
                 transfer.last_chunk_at = now;
             }
         }
-        // `silence_max` is how long either side of a transfer may be silent. The receiver allows one timeout more.
+        // `silence_max` is how long either side of a transfer may be silent. The receiver allows one timeout
+        // more.
         self.retain_transfers(|_, t| {
             now.since(t.last_chunk_at) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()
@@ -439,8 +450,8 @@ fn refuse(ctx: &mut Context, sender: NodeRef, (partition, transfer): (PartitionI
     ctx.send(sender, Message::SnapshotAbort { partition, transfer });
 }
 
-/// Acknowledges a number of `chunks`. Only the final ack has `installed_at`, the snapshot's log index. A durable node holds an
-/// ack back until everything that it has written so far is synced (invariant 3).
+/// Acknowledges a number of `chunks`. Only the final ack has `installed_at`, the snapshot's log index. A
+/// durable node holds an ack back until everything that it has written so far is synced (invariant 3).
 fn send_ack(
     ctx: &mut Context,
     to: NodeRef,

@@ -36,8 +36,8 @@ impl<'a> RuleQueues<'a> {
         rules.into_values().collect()
     }
 
-    /// The rule's limit in bytes. A change of the limit reaches the partitions one by one, so the most recently changed copy
-    /// counts.
+    /// The rule's limit in bytes. A change of the limit reaches the partitions one by one, so the most
+    /// recently changed copy counts.
     pub(crate) fn bytes_max(&self) -> usize {
         let newest = self.queues.iter().map(|(_, queue)| queue.rule()).max_by_key(|rule| rule.changed);
         newest.and_then(|rule| usize::try_from(rule.bytes_max).ok()).unwrap_or(usize::MAX)
@@ -54,11 +54,11 @@ impl<'a> RuleQueues<'a> {
         self.queues.iter().flat_map(|(p, queue)| p.held_collections(ctx, queue)).collect()
     }
 
-    /// The trims after which the queues fit into `bytes_max`, largest queue first. `loss` is the reason that readers will be
-    /// given.
+    /// The trims after which the queues fit into `bytes_max`, largest queue first. `loss` is the reason that
+    /// readers will be given.
     ///
-    /// All queues get the same cap, so a hot key does not cost other partitions their events. For example, queues of 10, 50 and
-    /// 90 bytes with a limit of 100 get the cap 45, and the first is not trimmed.
+    /// All queues get the same cap, so a hot key does not cost other partitions their events. For example,
+    /// queues of 10, 50 and 90 bytes with a limit of 100 get the cap 45, and the first is not trimmed.
     pub(crate) fn trims(
         mut self,
         bytes_max: usize,

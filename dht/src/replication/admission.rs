@@ -35,7 +35,8 @@ fn entries(body: &PaxosBody<Command>) -> impl Iterator<Item = &Entry<Command>> {
     plain.iter().chain(with_ballots.iter().map(|(_, entry)| entry)).map(|entry| &**entry)
 }
 
-/// The most work that an input with the entries `new` can cause: it may decide them, and all undecided entries of the log.
+/// The most work that an input with the entries `new` can cause: it may decide them, and all undecided
+/// entries of the log.
 fn work_bytes_max<'a>(replica: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>>) -> usize {
     let work = |entry: &Entry<Command>| {
         if let EntryPayload::Apply(command) = &entry.command {
@@ -67,10 +68,10 @@ impl Cost {
     }
 }
 
-/// Whether the leader has to refuse an attempt for now. The tests for a write are, in order: too much is undecided in the
-/// partition or its shared log, writes are throttled so that the transfer of a replica can keep up, a large deletion has yet to
-/// store its tombstones, or too much waits for the next sync. A query is refused only if it would have to step over the keys of
-/// such a deletion.
+/// Whether the leader has to refuse an attempt for now. The tests for a write are, in order: too much is
+/// undecided in the partition or its shared log, writes are throttled so that the transfer of a replica can
+/// keep up, a large deletion has yet to store its tombstones, or too much waits for the next sync. A query is
+/// refused only if it would have to step over the keys of such a deletion.
 fn is_overloaded(
     ctx: &Context,
     sharing: &Sharing,
@@ -90,8 +91,8 @@ fn is_overloaded(
     }
 }
 
-/// Checks one slice of a long transaction's conditions, if it is the oldest such transaction of its partition. Returns whether
-/// all its conditions have been checked.
+/// Checks one slice of a long transaction's conditions, if it is the oldest such transaction of its
+/// partition. Returns whether all its conditions have been checked.
 fn compare_in_turn(
     ctx: &Context,
     replica: &Partition,
@@ -106,8 +107,8 @@ fn reject_as_overload(ctx: &mut Context, caller: AttemptCaller) {
     caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
 }
 
-/// The same read without its reservation. That is safe, because a reservation affects only the time at which requests are
-/// handled, and never their results.
+/// The same read without its reservation. That is safe, because a reservation affects only the time at which
+/// requests are handled, and never their results.
 fn without_reservation(mut op: PartitionOp) -> PartitionOp {
     if let PartitionOp::Point(read) = &mut op {
         read.reservation = None;
@@ -142,8 +143,8 @@ impl Replicas {
         }
     }
 
-    /// Runs a read that may reserve keys. It causes no work, so it never waits in the backlog. If there is no memory for its
-    /// reservation, it runs as an ordinary read.
+    /// Runs a read that may reserve keys. It causes no work, so it never waits in the backlog. If there is no
+    /// memory for its reservation, it runs as an ordinary read.
     #[inline]
     fn run_reserving_read(
         &mut self,
@@ -159,14 +160,15 @@ impl Replicas {
         };
         self.handle_attempt(ctx, id, caller, op);
         if let Some(replica) = self.all.get_mut(id).filter(|replica| replica.has_reservations()) {
-            // Reservations take memory, so the replica's is counted again. `lock_waits` makes `txn::recovery` look at the
-            // partition, and its timer lets them expire.
+            // Reservations take memory, so the replica's is counted again. `lock_waits` makes `txn::recovery`
+            // look at the partition, and its timer lets them expire.
             self.usage.recount(replica);
             ctx.lock_waits.push(id);
         }
     }
 
-    /// Runs an attempt, puts it into the backlog, or rejects it. `queued_since` is set if it comes from the backlog.
+    /// Runs an attempt, puts it into the backlog, or rejects it. `queued_since` is set if it comes from the
+    /// backlog.
     fn admit_attempt(
         &mut self,
         ctx: &mut Context,
@@ -182,7 +184,8 @@ impl Replicas {
             // The operation is cheap, or this node is not the leader and will only reject it.
             return self.handle_attempt(ctx, id, caller, op);
         };
-        // The retry of a write that is still undecided waits for the existing entry, and causes no further work.
+        // The retry of a write that is still undecided waits for the existing entry, and causes no further
+        // work.
         if let PartitionOp::Execute(seq, _) = op
             && replica.join_proposal(caller, seq)
         {
@@ -190,8 +193,8 @@ impl Replicas {
         }
         let is_new = queued_since.is_none();
         let arrived = queued_since.unwrap_or(ctx.now);
-        // A long transaction passes through here once for each slice of its conditions, and `op` records how far they are
-        // checked. Only the pass that completes them gets beyond this block.
+        // A long transaction passes through here once for each slice of its conditions, and `op` records how
+        // far they are checked. Only the pass that completes them gets beyond this block.
         let is_long = compares::is_long(ctx, replica, &mut op);
         if is_long {
             // Only a few may wait in one partition, and the retry of one that waits is turned away.
@@ -207,7 +210,8 @@ impl Replicas {
             }
         }
         let cost = Cost::of(replica, &op);
-        // The record of the checked conditions has made a long transaction larger, and it may no longer fit into a message.
+        // The record of the checked conditions has made a long transaction larger, and it may no longer fit
+        // into a message.
         if is_overloaded(ctx, &self.sharing, replica, &op, cost)
             || (is_long && compares::is_too_large(ctx, &mut op))
         {
@@ -218,7 +222,8 @@ impl Replicas {
         {
             return self.release_for(ctx, id, caller, op);
         }
-        // An attempt that comes from the backlog has had its wait, so only a new one waits for a pause to end.
+        // An attempt that comes from the backlog has had its wait, so only a new one waits for a pause to
+        // end.
         if is_new && self.backlog.is_paused(&ctx.config, cost.work_bytes) {
             let input = if is_long {
                 Input::Comparison(caller, op, arrived)
@@ -228,7 +233,8 @@ impl Replicas {
             return self.queue_attempt(ctx, id, caller, input, cost);
         }
         if cost.work_bytes > 0 {
-            // The work is charged now, because a partition with a single member applies the proposal without any further input.
+            // The work is charged now, because a partition with a single member applies the proposal without
+            // any further input.
             self.backlog.charge(&ctx.config, ctx.now, cost.work_bytes);
         }
         self.handle_attempt(ctx, id, caller, op);
@@ -265,8 +271,8 @@ impl Replicas {
         }
     }
 
-    /// Puts a message into the backlog if it has to wait, and admits it otherwise. If the backlog is full, the message is
-    /// dropped.
+    /// Puts a message into the backlog if it has to wait, and admits it otherwise. If the backlog is full,
+    /// the message is dropped.
     #[cold]
     fn defer_or_admit_log(
         &mut self,
@@ -283,7 +289,8 @@ impl Replicas {
         }
     }
 
-    /// Handles a message, or drops it if this node has a write-ahead log (`ctx.journal`) that cannot take its entries.
+    /// Handles a message, or drops it if this node has a write-ahead log (`ctx.journal`) that cannot take its
+    /// entries.
     #[inline]
     fn admit_log(
         &mut self,
@@ -297,8 +304,8 @@ impl Replicas {
         }
     }
 
-    /// Counts a message's entries towards the next batch of the write-ahead log. Returns false if the message has to be dropped
-    /// instead: the disk is full or stalled, or too much waits for the next sync.
+    /// Counts a message's entries towards the next batch of the write-ahead log. Returns false if the message
+    /// has to be dropped instead: the disk is full or stalled, or too much waits for the next sync.
     #[inline]
     fn admit_to_journal(&self, ctx: &mut Context, id: PartitionId, body: &PaxosBody<Command>) -> bool {
         // This charges the entries to the disk space that is left, and fails if they do not fit.
@@ -310,7 +317,8 @@ impl Replicas {
         if matches!(body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. }) {
             // Entries stay in memory until they are written.
             let size_bytes = entries(body).map(Entry::size_bytes).sum();
-            // A node whose disk has stalled accepts no entries, unless the disk is merely slow and the partition needs its vote.
+            // A node whose disk has stalled accepts no entries, unless the disk is merely slow and the
+            // partition needs its vote.
             let is_sidelined = match self.all.get(id) {
                 Some(replica) => ctx.is_sidelined(&replica.log),
                 None => ctx.is_disk_stalled(),
@@ -323,8 +331,8 @@ impl Replicas {
         true
     }
 
-    /// Handles the news that a replica's log is on disk up to `point`. Unlike a message, that is never repeated, so it is
-    /// handled at once if the backlog is full.
+    /// Handles the news that a replica's log is on disk up to `point`. Unlike a message, that is never
+    /// repeated, so it is handled at once if the backlog is full.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         if let Some(work_bytes) = self.work_to_defer(ctx, id, core::iter::empty()) {
             let size_bytes = 0;
@@ -336,7 +344,8 @@ impl Replicas {
         self.handle_synced(ctx, id, point);
     }
 
-    /// The work of a Paxos message or a sync with the entries `new`, if it has to wait in the backlog. `None` if it may run now.
+    /// The work of a Paxos message or a sync with the entries `new`, if it has to wait in the backlog. `None`
+    /// if it may run now.
     #[inline]
     fn work_to_defer<'a>(
         &'a self,

@@ -59,7 +59,8 @@ struct Slice {
     is_used_up: bool,
     /// Only the shortest pause follows it.
     is_urgent: bool,
-    /// The end of the pause. It is set at the first timeout after the slice, which shows how long the slice took.
+    /// The end of the pause. It is set at the first timeout after the slice, which shows how long the slice
+    /// took.
     resume_at: Option<Time>,
 }
 
@@ -122,8 +123,8 @@ impl Backlog {
         slice.is_used_up = slice.work_bytes >= config.slice_work_bytes;
     }
 
-    /// Records that a long comparison of this age needs another slice, and shortens the next pause if it is urgent. Pauses as
-    /// long as the slices would leave it only half of its deadline.
+    /// Records that a long comparison of this age needs another slice, and shortens the next pause if it is
+    /// urgent. Pauses as long as the slices would leave it only half of its deadline.
     pub(super) fn record_unfinished(&mut self, config: &Config, age: Duration) {
         if age >= config.operation_deadline / URGENT_DEADLINE_DIVISOR {
             // It fills whole slices, so it is heavy work.

@@ -29,7 +29,8 @@ const NOTE_BYTES: usize = 32;
 /// The most long comparisons that wait in a partition. Each slice visits them all.
 const WAITING_MAX: usize = 16;
 
-/// The transaction of an attempt that may compare ranges, with the name of its *collection*, the key space that it runs in.
+/// The transaction of an attempt that may compare ranges, with the name of its *collection*, the key space
+/// that it runs in.
 fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
     if let PartitionOp::Execute(_, action) = op {
         let (collection, edit) = action.edit_mut()?;
@@ -37,8 +38,8 @@ fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
             // These three kinds of transaction differ in nothing that matters to their comparisons.
             CollectionEdit::GrantingTxn(granting) => Some((collection, &mut granting.txn)),
             CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => Some((collection, txn)),
-            // This older kind of edit gets no notes. Once all nodes support them, a gateway turns every transaction that may
-            // scan a range into a `LiveTxn`.
+            // This older kind of edit gets no notes. Once all nodes support them, a gateway turns every
+            // transaction that may scan a range into a `LiveTxn`.
             CollectionEdit::Txn(_) => None,
             CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
@@ -63,8 +64,9 @@ pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) 
     let Some((name, txn)) = txn_of(op) else {
         return false;
     };
-    // A collection is closed while a backup is restored into it, and the partition is going to refuse the attempt. A note would
-    // also be wrong: the restore adds keys with their old revisions, which the note would count as checked.
+    // A collection is closed while a backup is restored into it, and the partition is going to refuse the
+    // attempt. A note would also be wrong: the restore adds keys with their old revisions, which the note
+    // would count as checked.
     if replica.records.is_closed(name) {
         return false;
     }
@@ -74,23 +76,24 @@ pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) 
     if replica.records.collections().get(name).compare_work_bytes(txn) <= ctx.config.slice_work_bytes {
         return false;
     }
-    // The entry must have room for one note for each comparison of a range. A note names the key at which its check goes on.
-    // Before the check, that is the range's first key, which the transaction contains too. During the check, it can be any key,
-    // but only one comparison is in progress. Afterwards it names none, unless a key violates the comparison (`is_too_large`).
+    // The entry must have room for one note for each comparison of a range. A note names the key at which its
+    // check goes on. Before the check, that is the range's first key, which the transaction contains too.
+    // During the check, it can be any key, but only one comparison is in progress. Afterwards it names none,
+    // unless a key violates the comparison (`is_too_large`).
     let first_keys_bytes = txn.size_bytes();
     let notes_bytes = first_keys_bytes + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
     name.as_bytes().len() + txn.size_bytes() + notes_bytes <= ctx.config.payload_bytes_max()
 }
 
-/// Whether the notes have made an attempt too large for a message. `is_long` reserves no room for the keys that violate a
-/// comparison, but it takes hundreds of those, of the greatest length, to exceed the limit.
+/// Whether the notes have made an attempt too large for a message. `is_long` reserves no room for the keys
+/// that violate a comparison, but it takes hundreds of those, of the greatest length, to exceed the limit.
 pub(super) fn is_too_large(ctx: &Context, op: &mut PartitionOp) -> bool {
     txn_of(op)
         .is_some_and(|(name, txn)| name.as_bytes().len() + txn.size_bytes() > ctx.config.payload_bytes_max())
 }
 
-/// Whether a new attempt may wait in the backlog. The first in a partition always may. A further one may not if it is a retry of
-/// one that waits, or if it would leave less than half of the backlog to other inputs.
+/// Whether a new attempt may wait in the backlog. The first in a partition always may. A further one may not
+/// if it is a retry of one that waits, or if it would leave less than half of the backlog to other inputs.
 pub(super) fn may_wait(
     ctx: &Context,
     backlog: &Backlog,
@@ -108,18 +111,20 @@ pub(super) fn may_wait(
         && !backlog.comparisons(id).any(|(other, ..)| other.is_same_operation(caller))
 }
 
-/// Whether an attempt gets its partition's next slice: it has begun, or it is the oldest and no other has begun.
+/// Whether an attempt gets its partition's next slice: it has begun, or it is the oldest and no other has
+/// begun.
 pub(super) fn is_next(backlog: &Backlog, id: PartitionId, op: &PartitionOp, arrived: Time) -> bool {
     has_begun(op) || backlog.comparisons(id).all(|(_, other, at)| arrived <= at && !has_begun(other))
 }
 
-/// How long an attempt may stay in the backlog. One that has not begun is refused after half of the deadline, so that the
-/// refusal reaches its gateway before the client's request times out.
+/// How long an attempt may stay in the backlog. One that has not begun is refused after half of the deadline,
+/// so that the refusal reaches its gateway before the client's request times out.
 pub(super) fn timeout(ctx: &Context, op: &PartitionOp) -> Duration {
     if has_begun(op) { ctx.config.operation_deadline } else { ctx.config.operation_deadline / 2 }
 }
 
-/// Runs one slice of the comparisons, unless the backlog is pausing to let other inputs run. Returns whether they are complete.
+/// Runs one slice of the comparisons, unless the backlog is pausing to let other inputs run. Returns whether
+/// they are complete.
 pub(super) fn run_slice(
     ctx: &Context,
     replica: &Partition,

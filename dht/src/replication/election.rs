@@ -35,13 +35,15 @@ use store::Command;
 
 /// The most doublings of the election delay while no candidate wins.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
-/// A large message postpones the next ballot by `suspect_after`, the failure detector's timeout, for each batch of entries that
-/// it has. At most this many batches count.
+/// A large message postpones the next ballot by `suspect_after`, the failure detector's timeout, for each
+/// batch of entries that it has. At most this many batches count.
 const BATCHES_AWAITED_MAX: u32 = 6;
-/// `election_wait` includes this many syncs of the candidate's disk, and of the voter's. The shortest delay, a third of
-/// `election_wait`, then covers two of each: a `Prepare` and a `Promise` each wait for the sync in flight, and then for their own.
+/// `election_wait` includes this many syncs of the candidate's disk, and of the voter's. The shortest delay,
+/// a third of `election_wait`, then covers two of each: a `Prepare` and a `Promise` each wait for the sync in
+/// flight, and then for their own.
 const SYNCS_PER_ELECTION_WAIT: u32 = 6;
-/// `election_wait` is at least this many round trips, so that the shortest delay, a third of it, exceeds one round trip.
+/// `election_wait` is at least this many round trips, so that the shortest delay, a third of it, exceeds one
+/// round trip.
 const ROUND_TRIPS_PER_ELECTION_WAIT: u32 = 4;
 
 /// The time that another member's vote takes: the round trip to it, and a sync of its disk.
@@ -66,8 +68,9 @@ impl VoteDelay {
 }
 
 impl Replicas {
-    /// Sets a partition's election timer. With `ElectionDelay::None`, the election starts at once. With `RandomUnlessFirst`, it
-    /// does so only on the member that is best placed to lead. Otherwise it starts after a random delay.
+    /// Sets a partition's election timer. With `ElectionDelay::None`, the election starts at once. With
+    /// `RandomUnlessFirst`, it does so only on the member that is best placed to lead. Otherwise it starts
+    /// after a random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
         // A joined member holds no elections.
         let needs_timer = |replica: &&Partition| {
@@ -77,18 +80,20 @@ impl Replicas {
         let Some(replica) = self.all.get(id).filter(needs_timer) else {
             return self.end_election(id);
         };
-        // A node that has just restarted may crash again, so it lets the others go first. A recovering replica does not, because
-        // all members may have restarted together.
+        // A node that has just restarted may crash again, so it lets the others go first. A recovering
+        // replica does not, because all members may have restarted together.
         let goes_last = ctx.has_just_restarted() && !self.recovering.contains(&id);
         let goes_first = || is_best_candidate(ctx, replica) && !goes_last && !is_new_member(ctx, replica);
         let at = if !replica.log.is_member(&ctx.process) {
-            // A non-member waits to be added, or to learn that it has been removed. Its timer only makes it ask for catch-up.
+            // A non-member waits to be added, or to learn that it has been removed. Its timer only makes it
+            // ask for catch-up.
             ctx.now + ctx.config.snapshot_timeout
         } else if wait == ElectionDelay::None || (wait == ElectionDelay::RandomUnlessFirst && goes_first()) {
             ctx.now
         } else {
             let spread = self.election_wait(ctx, id);
-            // With a spread of 300 ms, a member usually waits 100 to 400 ms, and 450 to 750 ms if it lets others go first.
+            // With a spread of 300 ms, a member usually waits 100 to 400 ms, and 450 to 750 ms if it lets
+            // others go first.
             let least =
                 if goes_last || has_better_candidate(ctx, replica) { spread * 3 / 2 } else { spread / 3 };
             ctx.now + least + ctx.random_wait(spread)
@@ -101,8 +106,8 @@ impl Replicas {
         self.next_election = Some(self.next_election.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Delays the next ballot, so that a message of `bytes` in the current one has time to arrive. A new ballot would send it
-    /// again. The `1 +` gives a message of less than one batch its time too.
+    /// Delays the next ballot, so that a message of `bytes` in the current one has time to arrive. A new
+    /// ballot would send it again. The `1 +` gives a message of less than one batch its time too.
     pub(super) fn postpone_election(&mut self, ctx: &Context, id: PartitionId, bytes: usize) {
         let batches = u32::try_from(bytes / ctx.config.batch_bytes_max)
             .map_or(BATCHES_AWAITED_MAX, |n| n.min(BATCHES_AWAITED_MAX));
@@ -112,14 +117,16 @@ impl Replicas {
         }
     }
 
-    /// Postpones this node's next ballots while a large message, which may be a promise, arrives from a member.
+    /// Postpones this node's next ballots while a large message, which may be a promise, arrives from a
+    /// member.
     pub(crate) fn on_peer_activity(&mut self, ctx: &Context, node: NodeId) {
         let awaits_its_promise = |id: &&PartitionId| {
             self.all
                 .get(**id)
                 .is_some_and(|replica| replica.log.is_candidate() && replica.log.members().contains(node))
         };
-        // The message may belong to another partition, so it delays only the elections that have been retried already.
+        // The message may belong to another partition, so it delays only the elections that have been retried
+        // already.
         let retried =
             self.election_attempts.iter().filter(|(id, attempts)| **attempts > 1 && awaits_its_promise(id));
         for id in retried.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -129,9 +136,9 @@ impl Replicas {
         }
     }
 
-    /// Puts off an election while no quorum is reachable, and once more when it has just returned. Returns whether it did.
-    /// Meanwhile the replica asks the other members for catch-up, which a leader among them answers. A ballot would depose that
-    /// leader.
+    /// Puts off an election while no quorum is reachable, and once more when it has just returned. Returns
+    /// whether it did. Meanwhile the replica asks the other members for catch-up, which a leader among them
+    /// answers. A ballot would depose that leader.
     pub(super) fn await_quorum(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return false;
@@ -141,7 +148,8 @@ impl Replicas {
             self.awaiting_quorum.insert(id);
             *self.election_attempts.entry(id).or_default() += 1;
         } else if self.awaiting_quorum.remove(&id) {
-            // The quorum has just returned. The backoff starts over, and a leader among those members gets time to answer.
+            // The quorum has just returned. The backoff starts over, and a leader among those members gets
+            // time to answer.
             self.election_attempts.remove(&id);
         } else {
             return false;
@@ -159,8 +167,9 @@ impl Replicas {
         true
     }
 
-    /// Resumes the elections that have waited for a quorum, now that a member is back. While other members are still missing, it
-    /// waits longer: this node may have been the one that was cut off, and then they are about to return too.
+    /// Resumes the elections that have waited for a quorum, now that a member is back. While other members
+    /// are still missing, it waits longer: this node may have been the one that was cut off, and then they
+    /// are about to return too.
     pub(crate) fn on_node_back(&mut self, ctx: &Context) {
         for id in self.awaiting_quorum.clone() {
             let Some(replica) =
@@ -169,7 +178,8 @@ impl Replicas {
                 continue;
             };
             let are_all_back = ctx.members_of(&replica.log).all(|member| member.votes(Vote::Possibly));
-            // This resets the backoff. It also keeps the next member that returns from setting the timer again.
+            // This resets the backoff. It also keeps the next member that returns from setting the timer
+            // again.
             let had_attempts = self.election_attempts.remove(&id).is_some();
             if had_attempts {
                 let wait = if are_all_back { ctx.config.ping_interval / 2 } else { ctx.config.suspect_after };
@@ -188,33 +198,36 @@ impl Replicas {
         }
     }
 
-    /// The spread of the random election delay. It grows with the slowest vote that the election needs and with failed
-    /// attempts, so that one candidate can win before the next starts, however slow nodes, disks and network are.
+    /// The spread of the random election delay. It grows with the slowest vote that the election needs and
+    /// with failed attempts, so that one candidate can win before the next starts, however slow nodes, disks
+    /// and network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
         let vote = self.all.get(id).map(|replica| slowest_needed_vote(ctx, replica)).unwrap_or_default();
         let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
-        // The measured round trip and syncs set a lower bound. The doubling covers other delays, such as a busy node.
+        // The measured round trip and syncs set a lower bound. The doubling covers other delays, such as a
+        // busy node.
         let backoff = Backoff::doubling(ctx.config.election_wait_max, BACKOFF_DOUBLINGS_MAX).delay(tries);
         backoff.max(vote.round_trip * (ROUND_TRIPS_PER_ELECTION_WAIT + tries))
             + (ctx.sync_latency() + vote.sync) * SYNCS_PER_ELECTION_WAIT
     }
 
-    /// Whether this node can win an election. A quorum has to respond. A durable node, one with a journal, also needs a working
-    /// disk, and a quorum that has accepted its data directory (`has_greeted_quorum`). A non-member gets `true`, since `campaign`
-    /// only asks for catch-up there.
+    /// Whether this node can win an election. A quorum has to respond. A durable node, one with a journal,
+    /// also needs a working disk, and a quorum that has accepted its data directory (`has_greeted_quorum`). A
+    /// non-member gets `true`, since `campaign` only asks for catch-up there.
     pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return true;
         };
-        // This is stricter than `await_quorum`. A node that is cut off suspects its leader a moment before the other members,
-        // which are then only silent. If they counted, it would start a ballot that deposes the leader when it returns.
+        // This is stricter than `await_quorum`. A node that is cut off suspects its leader a moment before
+        // the other members, which are then only silent. If they counted, it would start a ballot that
+        // deposes the leader when it returns.
         if !ctx.has_quorum(&replica.log, Vote::Presumably) {
             return false;
         } else if ctx.journal.is_none() {
             return true;
         }
-        // After a restart, a leader gets time to contact this node. A needless election would restart the timers of the clients'
-        // leases in the partition.
+        // After a restart, a leader gets time to contact this node. A needless election would restart the
+        // timers of the clients' leases in the partition.
         let wait =
             if self.recovering.contains(&id) { wait_after_restart(ctx, replica) } else { Duration::ZERO };
         !ctx.is_sidelined(&replica.log)
@@ -222,8 +235,8 @@ impl Replicas {
             && has_greeted_quorum(ctx, replica, wait)
     }
 
-    /// Asks the best other member to campaign if this node's disk prevents it, and returns whether it did. The others
-    /// may still follow this node, and would start no election for as long as it responds.
+    /// Asks the best other member to campaign if this node's disk prevents it, and returns whether it did.
+    /// The others may still follow this node, and would start no election for as long as it responds.
     pub(super) fn delegate_election(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| ctx.is_sidelined(&replica.log)) else {
             return false;
@@ -235,10 +248,11 @@ impl Replicas {
         true
     }
 
-    /// Starts a new ballot if this node is a member. A non-member, or a candidate that has not won yet, asks for catch-up.
+    /// Starts a new ballot if this node is a member. A non-member, or a candidate that has not won yet, asks
+    /// for catch-up.
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
-        // In `Phase::Held`, the ring's feature level is too old for this release. The node takes no part until that level is
-        // raised.
+        // In `Phase::Held`, the ring's feature level is too old for this release. The node takes no part
+        // until that level is raised.
         if ctx.phase == Phase::Held {
             return self.set_election(id, ctx.now + ctx.config.election_wait_max);
         }
@@ -256,8 +270,8 @@ impl Replicas {
         });
     }
 
-    /// Requests catch-up for the *strays*: the local replicas of partitions whose target members exclude this node. It may have
-    /// been removed from them without being notified. Returns whether there are any.
+    /// Requests catch-up for the *strays*: the local replicas of partitions whose target members exclude this
+    /// node. It may have been removed from them without being notified. Returns whether there are any.
     pub(crate) fn check_strays(&mut self, ctx: &mut Context) -> bool {
         let is_stray = |replica: &&Partition| {
             let targets = ctx.target_members(replica.id);
@@ -271,8 +285,8 @@ impl Replicas {
         !strays.is_empty()
     }
 
-    /// Triggers elections in the partitions whose leader is now suspected or gone, and resigns from those that have
-    /// lost their quorum with that node.
+    /// Triggers elections in the partitions whose leader is now suspected or gone, and resigns from those
+    /// that have lost their quorum with that node.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
         let led_by_node: Vec<PartitionId> = self
             .logs()
@@ -297,7 +311,8 @@ impl Replicas {
         for id in ids {
             let Some(replica) = self.all.get_mut(id) else { continue };
             if replica.log.is_leader() {
-                // The *tick* is the leader's timer for unfinished work in its partitions. It is made due at once.
+                // The *tick* is the leader's timer for unfinished work in its partitions. It is made due at
+                // once.
                 self.ticking.insert(id);
                 self.next_tick = Some(ctx.now);
             } else if replica.log.leader().is_none() {
@@ -307,9 +322,9 @@ impl Replicas {
     }
 }
 
-/// Whether a quorum of the members, counting this node, has been greeted at least `wait` ago. Nodes exchange a *greeting* when
-/// one of them starts, which shows that this node's data directory is no old copy. A member that is proved dead cannot be waited
-/// for, so it counts too.
+/// Whether a quorum of the members, counting this node, has been greeted at least `wait` ago. Nodes exchange
+/// a *greeting* when one of them starts, which shows that this node's data directory is no old copy. A member
+/// that is proved dead cannot be waited for, so it counts too.
 fn has_greeted_quorum(ctx: &Context, replica: &Partition, wait: Duration) -> bool {
     let is_greeted = |n: &&NodeRef| {
         let verified_at = ctx.peers.verified_at(n.id);
@@ -321,8 +336,9 @@ fn has_greeted_quorum(ctx: &Context, replica: &Partition, wait: Duration) -> boo
     members.nodes.iter().filter(is_greeted).count() >= members.quorum()
 }
 
-/// The delay of the slowest member of the fastest quorum, or of the candidate to which this replica has promised if that is
-/// slower. For example, with five members, of which the four others take 1, 2, 80 and 90 ms, it is 2 ms.
+/// The delay of the slowest member of the fastest quorum, or of the candidate to which this replica has
+/// promised if that is slower. For example, with five members, of which the four others take 1, 2, 80 and 90
+/// ms, it is 2 ms.
 fn slowest_needed_vote(ctx: &Context, replica: &Partition) -> VoteDelay {
     let may_vote = |id: &NodeId| *id != ctx.me.id && ctx.member(*id).votes(Vote::Possibly);
     let mut voters: Vec<NodeId> = replica.log.members().nodes.iter().map(|n| n.id).filter(may_vote).collect();
@@ -341,7 +357,8 @@ fn wait_after_restart(ctx: &Context, replica: &Partition) -> Duration {
         ctx.member(n.id).votes(Vote::Now) && ctx.peers.report(n.id).is_some_and(|r| r.has_kept_running)
     };
     let vote = slowest_needed_vote(ctx, replica);
-    // A generous estimate of the time in which other members elect a leader, and that leader contacts this node.
+    // A generous estimate of the time in which other members elect a leader, and that leader contacts this
+    // node.
     let election_time = (ctx.config.election_wait_max + ctx.sync_latency() + vote.total()) * 3;
     if replica.log.members().nodes.iter().any(has_kept_running) {
         // That member knows a leader or elects one, and that leader may be slow or behind a broken link.
@@ -354,14 +371,15 @@ fn wait_after_restart(ctx: &Context, replica: &Partition) -> Duration {
     }
 }
 
-/// Whether this node is the member that should lead: it is among the best suited, and the first of those in the partition's
-/// order.
+/// Whether this node is the member that should lead: it is among the best suited, and the first of those in
+/// the partition's order.
 fn is_best_candidate(ctx: &Context, replica: &Partition) -> bool {
     ctx.best_leader(replica.id, &replica.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
 }
 
-/// Whether this node is still receiving its replicas, and has just become a member: the membership is not the partition's first,
-/// and this replica has promised no ballot. It has not heard from the leader yet, and would depose it.
+/// Whether this node is still receiving its replicas, and has just become a member: the membership is not the
+/// partition's first, and this replica has promised no ballot. It has not heard from the leader yet, and
+/// would depose it.
 fn is_new_member(ctx: &Context, replica: &Partition) -> bool {
     ctx.member(ctx.me.id).is_catching_up
         && replica.log.members().index > 0

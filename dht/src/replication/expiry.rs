@@ -14,8 +14,8 @@ use crate::context::Context;
 use core::time::Duration;
 use ring::{PartitionId, Time};
 
-/// Once one pass has handled this many timers, the remaining partitions wait for `PAUSE`. Otherwise the expiries of all
-/// partitions would be applied in one long step.
+/// Once one pass has handled this many timers, the remaining partitions wait for `PAUSE`. Otherwise the
+/// expiries of all partitions would be applied in one long step.
 const TIMERS_MAX: usize = 2048;
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -36,8 +36,9 @@ impl Replicas {
         }
     }
 
-    /// Logs the remaining times of a partition's TTLs before a planned end of this node's leadership, so that the next leader
-    /// need not restart them in full. Returns whether the handover may go ahead. If not, the caller tries again later.
+    /// Logs the remaining times of a partition's TTLs before a planned end of this node's leadership, so that
+    /// the next leader need not restart them in full. Returns whether the handover may go ahead. If not, the
+    /// caller tries again later.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
         if id.is_shared_log() {
             let waiting = self
@@ -71,8 +72,8 @@ impl Replicas {
                 self.expiries.remove(&id);
                 continue;
             };
-            // While a backup begins, a *hold* keeps the partition's writes out of the log. Its deadline shares this timer, and
-            // this proposes the writes once it has passed.
+            // While a backup begins, a *hold* keeps the partition's writes out of the log. Its deadline
+            // shares this timer, and this proposes the writes once it has passed.
             replica.release_holds(ctx);
             // This counts the timers that the next call handles.
             due_timers += replica.due_checks(ctx);

@@ -27,9 +27,11 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct FinishTimers {
-    /// When each deferred finish is due, in ascending order. Most of them have been proposed with another entry by then.
+    /// When each deferred finish is due, in ascending order. Most of them have been proposed with another
+    /// entry by then.
     due: VecDeque<(Time, PartitionId)>,
-    /// Until this time, finishes are proposed at once, because a watch or a sweep has been here recently (invariant 2).
+    /// Until this time, finishes are proposed at once, because a watch or a sweep has been here recently
+    /// (invariant 2).
     no_deferral_until: Time,
 }
 
@@ -44,8 +46,8 @@ fn delay_max(ctx: &Context) -> Duration {
 }
 
 impl Replicas {
-    /// Defers the finish of a committed transaction, if this node leads the partition and nothing needs the finish sooner.
-    /// Returns whether it did. If not, the caller proposes it.
+    /// Defers the finish of a committed transaction, if this node leads the partition and nothing needs the
+    /// finish sooner. Returns whether it did. If not, the caller proposes it.
     pub(super) fn defer_finish(
         &mut self,
         ctx: &mut Context,
@@ -65,13 +67,15 @@ impl Replicas {
         is_deferred
     }
 
-    /// Stops deferring, because a watcher's node has sent a long poll for changed keys. This poll ends within its timeout, and
-    /// the next one follows and extends the period. Twice the timeout leaves no gap between them.
+    /// Stops deferring, because a watcher's node has sent a long poll for changed keys. This poll ends within
+    /// its timeout, and the next one follows and extends the period. Twice the timeout leaves no gap between
+    /// them.
     pub(crate) fn on_keys_watched(&mut self, ctx: &mut Context) {
         self.stop_deferring(ctx, ctx.config.watch_poll_timeout * 2);
     }
 
-    /// Stops deferring, because a sweep has arrived. Each key that it finds locked costs its sender a separate read.
+    /// Stops deferring, because a sweep has arrived. Each key that it finds locked costs its sender a
+    /// separate read.
     pub(crate) fn on_keys_swept(&mut self, ctx: &mut Context) {
         self.stop_deferring(ctx, SWEEP_PERIOD);
     }

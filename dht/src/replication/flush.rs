@@ -88,7 +88,8 @@ impl Replicas {
     ) {
         let has_new_count = ctx.process.on_check_reply(from, check_id, promise_count);
         self.answer_reads(ctx);
-        // A new count has made this peer's votes outdated. The next flush looks whether the remaining reads need fresh ones.
+        // A new count has made this peer's votes outdated. The next flush looks whether the remaining reads
+        // need fresh ones.
         self.flush_queue.needs_check |= has_new_count && !self.flush_queue.reading.is_empty();
     }
 
@@ -97,11 +98,12 @@ impl Replicas {
         self.flush_queue.reading.retain(|id| {
             let Some(replica) = self.all.get_mut(*id) else { return false };
             replica.answer_reads(ctx);
-            // A watcher's read of a large revision is continued in the background. This counts that work, so that it is run.
+            // A watcher's read of a large revision is continued in the background. This counts that work, so
+            // that it is run.
             self.usage.note_unsettled(replica);
             if replica.has_unsent {
-                // The leader expires or renews a client's lease only after a leadership check, so it queues that as a read.
-                // Answering such a read may have proposed an entry.
+                // The leader expires or renews a client's lease only after a leadership check, so it queues
+                // that as a read. Answering such a read may have proposed an entry.
                 self.flush_queue.proposed.push(*id);
             }
             replica.has_unconfirmed_reads()
@@ -111,8 +113,9 @@ impl Replicas {
 
     /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
-        // These partitions have held entries back because the link to a follower was full, and it has room again. `drive` runs
-        // the closure on the replica, and then processes its Paxos outputs, such as the messages to send.
+        // These partitions have held entries back because the link to a follower was full, and it has room
+        // again. `drive` runs the closure on the replica, and then processes its Paxos outputs, such as the
+        // messages to send.
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.replicate(&ctx.process, out));
         }
@@ -124,8 +127,8 @@ impl Replicas {
         if core::mem::take(&mut self.flush_queue.needs_check) {
             self.send_leadership_check(ctx, CheckKind::First);
             if !self.flush_queue.proposed.is_empty() {
-                // Where this node alone is a quorum, the reads were answered at once, and may have proposed entries (see
-                // `answer_reads`).
+                // Where this node alone is a quorum, the reads were answered at once, and may have proposed
+                // entries (see `answer_reads`).
                 self.flush(ctx);
             }
         }
@@ -135,10 +138,11 @@ impl Replicas {
         }
     }
 
-    /// Sends the proposals of the queued logs. Those of a joined partition go into its shared log's draft instead.
+    /// Sends the proposals of the queued logs. Those of a joined partition go into its shared log's draft
+    /// instead.
     fn replicate_proposals(&mut self, ctx: &mut Context) {
-        // The partitions are popped in ascending order. Every member then visits its replicas in the order in which it has
-        // allocated them, which is easier on its memory caches.
+        // The partitions are popped in ascending order. Every member then visits its replicas in the order in
+        // which it has allocated them, which is easier on its memory caches.
         self.flush_queue.proposed.sort_unstable_by(|a, b| b.cmp(a));
         while let Some(id) = self.flush_queue.proposed.pop() {
             let Some(replica) = self.all.get_mut(id) else { continue };
@@ -150,8 +154,8 @@ impl Replicas {
                 self.draft_proposals(ctx, id);
                 continue;
             }
-            // The *tick* is the timer at which a leader looks for lagging members. It is already set if entries were sent
-            // since the last one.
+            // The *tick* is the timer at which a leader looks for lagging members. It is already set if
+            // entries were sent since the last one.
             let is_ticking = replica.sent_since_tick;
             replica.sent_since_tick = true;
             ctx.rounds.record(RoundKind::Accept);
@@ -174,7 +178,8 @@ impl Replicas {
         if reading.any(|replica| replica.awaits_check(check.id)) {
             self.send_leadership_check(ctx, CheckKind::Retry);
         } else if !self.flush_queue.reading.is_empty() && ctx.process.check_id() > check.id {
-            // That check was answered, but reads wait for a later one. The timer now watches the latest check.
+            // That check was answered, but reads wait for a later one. The timer now watches the latest
+            // check.
             let (id, due) = (ctx.process.check_id(), ctx.now + check.timeout);
             self.flush_queue.thrifty = Some(ThriftyCheck { id, due, ..check });
         }
@@ -200,7 +205,8 @@ impl Replicas {
                 add_peers(&mut peers, followers(ctx, replica));
             }
         }
-        // A partition has `copies() - 1` followers. If the reads involve more peers than that, the check is thrifty.
+        // A partition has `copies() - 1` followers. If the reads involve more peers than that, the check is
+        // thrifty.
         if kind == CheckKind::First && peers.len() >= ctx.copies() {
             peers.clear();
             for replica in checked.iter().filter_map(|id| self.all.get(*id)) {
@@ -246,8 +252,9 @@ pub(super) fn followers(ctx: &Context, replica: &Partition) -> impl Iterator<Ite
     replica.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
 }
 
-/// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated. A fresh vote from the
-/// near one is then faster. "Much" means more than twice the round trip, and round trips below `NEGLIGIBLE` are all alike.
+/// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated. A
+/// fresh vote from the near one is then faster. "Much" means more than twice the round trip, and round trips
+/// below `NEGLIGIBLE` are all alike.
 pub(super) fn lacks_near_vote(ctx: &Context, replica: &Partition) -> bool {
     if ctx.round_trip_max() < NEGLIGIBLE || !replica.log.is_leader() {
         return false;
@@ -261,7 +268,8 @@ pub(super) fn lacks_near_vote(ctx: &Context, replica: &Partition) -> bool {
     })
 }
 
-/// The followers that complete a quorum soonest. All partitions rank them alike, so that their choices overlap.
+/// The followers that complete a quorum soonest. All partitions rank them alike, so that their choices
+/// overlap.
 fn nearest_quorum(ctx: &Context, replica: &Partition) -> Peers {
     let mut nodes: Peers = followers(ctx, replica).collect();
     nodes.sort_unstable_by_key(|n| {

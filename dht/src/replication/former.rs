@@ -33,8 +33,8 @@ pub(super) struct FormerReplicas {
 }
 
 impl FormerReplicas {
-    /// The pinned records of a partition. There are several if it has moved here and away again, and another backup has pinned
-    /// it meanwhile.
+    /// The pinned records of a partition. There are several if it has moved here and away again, and another
+    /// backup has pinned it meanwhile.
     pub(super) fn pinned(&self, id: PartitionId) -> impl Iterator<Item = &Records> {
         self.pinned.get(&id).into_iter().flatten().map(|former| &former.records)
     }
@@ -59,8 +59,8 @@ impl FormerReplicas {
     }
 }
 
-/// What a former replica adds to the node's usage, or `None` if it has no pin left. Its records count for the backups if any
-/// has pinned them, and otherwise for the snapshots (invariant 1).
+/// What a former replica adds to the node's usage, or `None` if it has no pin left. Its records count for the
+/// backups if any has pinned them, and otherwise for the snapshots (invariant 1).
 fn usage_of_pins(former: &Partition) -> Option<ReplicaUsage> {
     let ReplicaUsage { bytes, overhead_bytes, log_bytes, mut pinned_bytes, mut cut_bytes, .. } =
         former.usage();
@@ -111,7 +111,8 @@ impl Replicas {
         });
     }
 
-    /// The replica from which a scan can read a partition. In a snapshot, that may be a former one that has its pin.
+    /// The replica from which a scan can read a partition. In a snapshot, that may be a former one that has
+    /// its pin.
     #[inline]
     pub(crate) fn for_scan(&self, id: PartitionId, at: At) -> Option<&Partition> {
         let current = self.get(id).filter(|p| p.can_scan(at));

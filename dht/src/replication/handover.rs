@@ -61,8 +61,9 @@ impl Replicas {
     /// Notes that this node has proposed a membership, or gives or takes the leadership.
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
         let round_trip = self.slowest_round_trip(ctx, id);
-        // Between near nodes, with round trips below `NEGLIGIBLE` (10 ms), a gateway finds the next leader quickly by itself.
-        // There, attempts are held only for a change of membership, which has sealed the log.
+        // Between near nodes, with round trips below `NEGLIGIBLE` (10 ms), a gateway finds the next leader
+        // quickly by itself. There, attempts are held only for a change of membership, which has sealed the
+        // log.
         if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|replica| replica.log.is_sealed()) {
             for partition in self.partitions_of(id) {
                 self.hold_for(ctx, partition, round_trip.max(NEGLIGIBLE) * ROUND_TRIPS_MAX);
@@ -82,7 +83,8 @@ impl Replicas {
     }
 
     fn hold_for(&mut self, ctx: &Context, id: PartitionId, wait: Duration) {
-        // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try elsewhere.
+        // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try
+        // elsewhere.
         let until = ctx.now + wait.min(ctx.config.operation_deadline / 3);
         // Attempts that are held already keep their deadline.
         if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
@@ -113,9 +115,9 @@ impl Replicas {
         }
     }
 
-    /// Called for each Paxos `Prepare`, whose ballot is like a Raft term. If the candidate is about to depose a live leader,
-    /// the transfer of leadership is probably planned, and will succeed. If the candidate is also distant, this tells the
-    /// node's own gateway, which then sends its small writes straight there.
+    /// Called for each Paxos `Prepare`, whose ballot is like a Raft term. If the candidate is about to depose
+    /// a live leader, the transfer of leadership is probably planned, and will succeed. If the candidate is
+    /// also distant, this tells the node's own gateway, which then sends its small writes straight there.
     pub(super) fn note_successor(
         &mut self,
         ctx: &Context,

@@ -29,8 +29,8 @@ impl Replicas {
         RuleUsage::totals(self.iter().flat_map(|replica| replica.rule_usages(ctx)))
     }
 
-    /// Renews the surveys from the partition at position `first` on, until it has visited `collections_max`. Returns the
-    /// position at which to continue.
+    /// Renews the surveys from the partition at position `first` on, until it has visited `collections_max`.
+    /// Returns the position at which to continue.
     pub(crate) fn renew_surveys(&mut self, ctx: &Context, first: usize, collections_max: usize) -> usize {
         let mut visited = 0;
         for (position, id) in ctx.partitions.all().enumerate().skip(first) {
@@ -42,7 +42,8 @@ impl Replicas {
         0
     }
 
-    /// Updates the ages of events, and logs up to `steps_max` of the steps that are due. Returns how many it has logged.
+    /// Updates the ages of events, and logs up to `steps_max` of the steps that are due. Returns how many it
+    /// has logged.
     pub(crate) fn log_history_steps(&mut self, ctx: &mut Context, steps_max: usize) -> usize {
         let mut steps = 0;
         for id in ctx.partitions.all() {

@@ -60,7 +60,8 @@ enum Step {
     Reject(Rejection),
 }
 
-/// The joint commits that wait at this node. Their claims count against each partition's limit on pending operations.
+/// The joint commits that wait at this node. Their claims count against each partition's limit on pending
+/// operations.
 #[derive(Debug, Default)]
 pub(super) struct JointQueue {
     /// By the age of the transaction, and the number of its claims.
@@ -118,7 +119,8 @@ impl Replicas {
             Some(_) | None => return Step::Reject(Rejection::NotLeader(self.likely_leader(ctx, decider))),
         }
         let ids: PartitionIds = commit.partitions().collect();
-        // Deferred finishes would otherwise enter the log just before the parts, and shift their versions (invariant 1).
+        // Deferred finishes would otherwise enter the log just before the parts, and shift their versions
+        // (invariant 1).
         for id in &ids {
             if self.all.get(*id).and_then(Partition::finishes_due).is_some() {
                 self.change(*id, |replica| replica.propose_finishes(ctx));
@@ -143,7 +145,8 @@ impl Replicas {
         drop(led);
         match plan {
             Ok(parts) => {
-                // Two phases know the exceptions to the limits on memory, and fence the id before they report a full ring.
+                // Two phases know the exceptions to the limits on memory, and fence the id before they report
+                // a full ring.
                 let adds_data = parts.iter().any(|(_, part)| part.adds_data());
                 let is_refused = adds_data && self.admit(ctx, decider, &seq, &request.action()).is_some();
                 if is_refused { Step::Decline } else { Step::Propose(parts) }

@@ -36,7 +36,8 @@ use store::{Action, Command, Key, Records, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its encoded size in memory.
 const OVERHEAD_FACTOR: usize = 9;
-/// The reservations by which retried transactions queue for keys take at most this fraction of the unused memory.
+/// The reservations by which retried transactions queue for keys take at most this fraction of the unused
+/// memory.
 const RESERVATIONS_DIVISOR: usize = 16;
 /// The pins of backups may always take this fraction of the memory limit.
 const PINS_DIVISOR: usize = 64;
@@ -47,12 +48,13 @@ const TRIMMED_ENTRIES_MAX: u64 = 8192;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WriteRoom {
     Fits,
-    /// Freeing history would not help: some member is full, or the live data leaves no room for the write here.
+    /// Freeing history would not help: some member is full, or the live data leaves no room for the write
+    /// here.
     Full,
     /// This leader's disk has only its reserve left, and another member could lead instead.
     OnlyDiskReserve,
-    /// A member with less memory than this node is estimated to be full, or this process exceeds its memory limit. A retry may
-    /// succeed.
+    /// A member with less memory than this node is estimated to be full, or this process exceeds its memory
+    /// limit. A retry may succeed.
     Delayed,
     /// It fits once enough history or log has been freed.
     AfterReclaiming {
@@ -85,8 +87,8 @@ impl ReplicaUsage {
         self.unsettled = self.unsettled + now.unsettled - before.unsettled;
     }
 
-    /// Recounts a partition if it is reading a large revision for a watcher. That is background work, so the partition has to be
-    /// in `unsettled`, the number of partitions with such work.
+    /// Recounts a partition if it is reading a large revision for a watcher. That is background work, so the
+    /// partition has to be in `unsettled`, the number of partitions with such work.
     #[inline]
     pub(super) fn note_unsettled(&mut self, replica: &mut Partition) {
         if replica.has_large_watches() {
@@ -129,8 +131,8 @@ impl Replicas {
         self.usage.cut_bytes
     }
 
-    /// The limit on the pins of cuts. Even a full node has room for one cut during which no key changes, so that its data can be
-    /// exported.
+    /// The limit on the pins of cuts. Even a full node has room for one cut during which no key changes, so
+    /// that its data can be exported.
     pub(crate) fn cut_bytes_max(&self, ctx: &Context) -> usize {
         let partitions = usize::try_from(ctx.partitions.count()).unwrap_or(0);
         (self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes) / 2).max(partitions * store::PIN_BYTES)
@@ -141,20 +143,22 @@ impl Replicas {
         self.usage.pinned_bytes
     }
 
-    /// The limit on `pinned_bytes`. Data, indexes and cuts come first, but even a full node has room for a backup during which
-    /// few keys change.
+    /// The limit on `pinned_bytes`. Data, indexes and cuts come first, but even a full node has room for a
+    /// backup during which few keys change.
     pub(super) fn pinned_bytes_max(&self, ctx: &Context) -> usize {
         let free_bytes =
             self.headroom_bytes(ctx).saturating_sub(self.usage.index_bytes + self.usage.cut_bytes);
         (free_bytes / 4 * 3).max(ctx.config.memory_bytes_max / PINS_DIVISOR)
     }
 
-    /// Whether there is room for a transaction to reserve one key, and further keys that take `further_bytes`.
+    /// Whether there is room for a transaction to reserve one key, and further keys that take
+    /// `further_bytes`.
     pub(super) fn has_room_to_reserve(&self, ctx: &Context, further_bytes: usize) -> bool {
         self.usage.reservation_bytes + further_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
     }
 
-    /// The unused memory: the headroom that requests have not borrowed, and that no write waits for (`deferred_bytes`).
+    /// The unused memory: the headroom that requests have not borrowed, and that no write waits for
+    /// (`deferred_bytes`).
     fn unused_bytes(&self, ctx: &Context) -> usize {
         self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes + ctx.memory.borrowed_bytes())
     }
@@ -200,20 +204,23 @@ impl Replicas {
         self.usage.overhead_bytes
     }
 
-    /// The headroom: the memory for data, minus live data and the data in flight, such as queued inputs and snapshot chunks.
+    /// The headroom: the memory for data, minus live data and the data in flight, such as queued inputs and
+    /// snapshot chunks.
     pub(crate) fn headroom_bytes(&self, ctx: &Context) -> usize {
-        // The overhead is not counted during a restore, so that a backup fits into a ring of the size that it came from,
-        // whichever release wrote it.
+        // The overhead is not counted during a restore, so that a backup fits into a ring of the size that it
+        // came from, whichever release wrote it.
         let exempt_bytes = if self.usage.restoring > 0 { self.overhead_bytes() } else { 0 };
         let live_bytes = self.live_bytes() - exempt_bytes;
         ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())
     }
 
-    /// The budget for history and retained log. They get what indexes and pins leave of the headroom, minus a margin for the
-    /// writes that arrive during a compaction. The margin is a quarter of the memory limit, but at most half of what is left.
-    /// Calls may borrow the margin at no cost to history, because many of them write nothing.
+    /// The budget for history and retained log. They get what indexes and pins leave of the headroom, minus a
+    /// margin for the writes that arrive during a compaction. The margin is a quarter of the memory limit,
+    /// but at most half of what is left. Calls may borrow the margin at no cost to history, because many of
+    /// them write nothing.
     ///
-    /// For example, with a limit of 1000 MB, the budget is 550 MB if 800 MB are left, and 100 MB if 200 MB are left.
+    /// For example, with a limit of 1000 MB, the budget is 550 MB if 800 MB are left, and 100 MB if 200 MB
+    /// are left.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
         let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
         let taken_bytes = self.deferred_bytes + index_bytes + cut_bytes + pinned_bytes;
@@ -236,16 +243,18 @@ impl Replicas {
         self.health_room_bytes = registry.map_or(0, Partition::health_room_bytes);
     }
 
-    /// Records the sizes of the replicas, from which this leader estimates the usage of members with less memory (*smaller
-    /// members*).
+    /// Records the sizes of the replicas, from which this leader estimates the usage of members with less
+    /// memory (*smaller members*).
     pub(crate) fn sample_sizes(&mut self, ctx: &Context) {
         self.smaller_members.sample(ctx, &self.all);
     }
 
-    /// Admission control at the leader. Returns why a write is not proposed now, or `None` to let it pass. Each `?` also lets it
-    /// pass: this node then has no replica or does not lead, which the caller checks next.
+    /// Admission control at the leader. Returns why a write is not proposed now, or `None` to let it pass.
+    /// Each `?` also lets it pass: this node then has no replica or does not lead, which the caller checks
+    /// next.
     ///
-    /// `Full` and `QuotaExceeded` refuse the write. The gateway that has sent it retries after `Busy` and `Overloaded`.
+    /// `Full` and `QuotaExceeded` refuse the write. The gateway that has sent it retries after `Busy` and
+    /// `Overloaded`.
     pub(super) fn admit(
         &mut self,
         ctx: &Context,
@@ -254,8 +263,8 @@ impl Replicas {
         action: &Action,
     ) -> Option<Rejection> {
         let replica = self.all.get(id).filter(|replica| replica.log.is_leader())?;
-        // A write takes its own size, what its JSON patches may copy (the amplification), and the size of the values that it
-        // updates, which stay in the history beside their new versions.
+        // A write takes its own size, what its JSON patches may copy (the amplification), and the size of the
+        // values that it updates, which stay in the history beside their new versions.
         let size_bytes =
             action.size_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
         // A sidelined leader proposes nothing, because its disk is stalled.
@@ -267,15 +276,16 @@ impl Replicas {
         let smaller_members_fit = self.smaller_members.admit(ctx, &self.all, replica, size_bytes);
         let room = self.room_for_write(ctx, replica, action, size_bytes, smaller_members_fit);
         if room == WriteRoom::Fits || action.is_allowed_when_full() {
-            // It fits, or is accepted regardless, like a deletion. The health room is measured as a collection's growth beyond its
-            // size after the last such write, so this records that size.
+            // It fits, or is accepted regardless, like a deletion. The health room is measured as a
+            // collection's growth beyond its size after the last such write, so this records that size.
             self.all.get_mut(id)?.renew_health_room(action, size_bytes);
             return None;
         }
         if room == WriteRoom::Full {
             return rejection_when_full(ctx, self.all.get_mut(id)?, action, size_bytes);
         }
-        // The remaining obstacles are temporary, so the write is retried, unless it helps to free memory itself.
+        // The remaining obstacles are temporary, so the write is retried, unless it helps to free memory
+        // itself.
         if frees_tombstones(replica, action) {
             return None;
         }
@@ -289,7 +299,8 @@ impl Replicas {
         Some(Rejection::Overloaded)
     }
 
-    /// Whether this leader and the other members have the memory and disk space for a write that takes `size_bytes`.
+    /// Whether this leader and the other members have the memory and disk space for a write that takes
+    /// `size_bytes`.
     #[inline]
     fn room_for_write(
         &self,
@@ -305,13 +316,14 @@ impl Replicas {
             || has_full_member(ctx, replica)
             || size_bytes + self.health_room_bytes >= headroom_bytes;
         let saves_disk_reserve = should_save_disk_reserve(ctx, replica);
-        // A write waits if it may overfill a smaller member, unless it is a *release*, which frees as much as it adds. A write
-        // that adds data also waits while this process exceeds its memory limit (`is_growth_paused`).
+        // A write waits if it may overfill a smaller member, unless it is a *release*, which frees as much as
+        // it adds. A write that adds data also waits while this process exceeds its memory limit
+        // (`is_growth_paused`).
         let is_delayed = (smaller_members_fit == Fit::Doubtful && !replica.is_release(action))
             || (ctx.memory.is_growth_paused && is_growth(replica, action));
-        // The history may record even a small change as an event with the key's whole value, which needs room too. That demand is
-        // capped at half of the headroom that the write leaves, so that freeing history can meet it. An event may thus delay its
-        // write, but never has it refused.
+        // The history may record even a small change as an event with the key's whole value, which needs room
+        // too. That demand is capped at half of the headroom that the write leaves, so that freeing history
+        // can meet it. An event may thus delay its write, but never has it refused.
         let event_bytes =
             replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(size_bytes) / 2);
         let needed_bytes = size_bytes + event_bytes;
@@ -370,23 +382,24 @@ impl Replicas {
         self.usage.recount(replica);
         let collection = replica.records.collections().get(name);
         if collection.is_empty() && collection.lease_count() == 0 {
-            // Only the leader can propose this. Compacting beyond the latest revision drops the collection with its tombstones.
+            // Only the leader can propose this. Compacting beyond the latest revision drops the collection
+            // with its tombstones.
             let compact = Command::Compact { collection: name.clone(), first: collection.revision() + 1 };
             self.propose(id, compact);
         }
     }
 }
 
-/// The rejection of a write for which there is no room, or `None` if it is exempt: it lets tombstones be compacted, is a release
-/// (frees as much as it adds), or fits the health room.
+/// The rejection of a write for which there is no room, or `None` if it is exempt: it lets tombstones be
+/// compacted, is a release (frees as much as it adds), or fits the health room.
 fn rejection_when_full(
     ctx: &Context,
     replica: &mut Partition,
     action: &Action,
     size_bytes: usize,
 ) -> Option<Rejection> {
-    // A transaction can write *plain* keys, which are outside any collection, along with its edit of a collection. No exemption
-    // covers those keys.
+    // A transaction can write *plain* keys, which are outside any collection, along with its edit of a
+    // collection. No exemption covers those keys.
     if action.adds_plain_data_to_edit() {
         return Some(Rejection::Full);
     }
@@ -403,23 +416,24 @@ fn rejection_when_full(
     replica.check_health_room(action, size_bytes)
 }
 
-/// Whether this leader's disk is full, and another member would lead better. Writes then wait, because the disk's reserve is for
-/// elections, deletes and checkpoints. In a moment, this node has handed the partition over, or has learnt that the other disks
-/// are full too.
+/// Whether this leader's disk is full, and another member would lead better. Writes then wait, because the
+/// disk's reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition
+/// over, or has learnt that the other disks are full too.
 #[inline]
 fn should_save_disk_reserve(ctx: &Context, replica: &Partition) -> bool {
     let leads_better = |member: MemberCondition| member.rank() < LeaderRank::DiskFull;
     ctx.disk.is_full() && ctx.members_of(&replica.log).any(leads_better)
 }
 
-/// Whether a member has reported that its memory is full. One with a disk that is declared dead (*absent*) does not count.
+/// Whether a member has reported that its memory is full. One with a disk that is declared dead (*absent*)
+/// does not count.
 fn has_full_member(ctx: &Context, replica: &Partition) -> bool {
     let mut members = replica.log.members().nodes.iter().filter_map(|node| ctx.members.get(node.id));
     members.any(|member| member.info.is_full && !member.is_absent())
 }
 
-/// Whether a write adds data, and so waits while the process exceeds its memory limit. All writes to the registry are exempt,
-/// because a leader cannot tell which of them are changes of health.
+/// Whether a write adds data, and so waits while the process exceeds its memory limit. All writes to the
+/// registry are exempt, because a leader cannot tell which of them are changes of health.
 #[cold]
 fn is_growth(replica: &Partition, action: &Action) -> bool {
     let edits_registry = action.edit().is_some_and(|(name, _)| name.as_bytes() == SERVICE_REGISTRY)
@@ -427,19 +441,20 @@ fn is_growth(replica: &Partition, action: &Action) -> bool {
     !(edits_registry || replica.is_release(action) || replica.records.is_overwrite(action))
 }
 
-/// Whether some member's disk is full, and the members that have space are no quorum. A member `takes_replicas` if it runs and its
-/// disk is in order. If it can vote now, that disk is not stalled, so it must be full.
+/// Whether some member's disk is full, and the members that have space are no quorum. A member
+/// `takes_replicas` if it runs and its disk is in order. If it can vote now, that disk is not stalled, so it
+/// must be full.
 fn lacks_disk_space(ctx: &Context, replica: &Partition) -> bool {
     ctx.placement.has_durable()
         && ctx.members_of(&replica.log).any(|member| member.votes(Vote::Now) && !member.takes_replicas())
         && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).takes_replicas())
 }
 
-/// Whether a write lets more memory be freed than it takes. The tombstones of a collection's latest revision can be compacted
-/// only after another revision, which this write provides.
+/// Whether a write lets more memory be freed than it takes. The tombstones of a collection's latest revision
+/// can be compacted only after another revision, which this write provides.
 ///
-/// For example, a client of a full node deletes 100,000 small keys at revision 7. Their tombstones keep the node full until there
-/// is a revision 8, so a small put has to be admitted.
+/// For example, a client of a full node deletes 100,000 small keys at revision 7. Their tombstones keep the
+/// node full until there is a revision 8, so a small put has to be admitted.
 fn frees_tombstones(replica: &Partition, action: &Action) -> bool {
     let Some((collection, edit)) = action.edit() else { return false };
     // An undecided entry may provide that revision already.

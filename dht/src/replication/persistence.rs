@@ -58,7 +58,8 @@ fn write_update(journal: &mut Journal, replica: &mut Partition) {
     journal.next.points.push((replica.id, point));
 }
 
-/// Writes a whole replica to the WAL, if this node is durable. A replica that a snapshot transfer installs is written elsewhere.
+/// Writes a whole replica to the WAL, if this node is durable. A replica that a snapshot transfer installs is
+/// written elsewhere.
 pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
     if ctx.journal.is_none() {
         return;
@@ -68,8 +69,8 @@ pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
         let stream = journal.open_stream(replica.id, StreamKind::Local, unique);
         let ages = replica.records.ttl_ages(ctx.running_time);
         journal.write_replica(stream, &mut replica.log, &mut replica.records, ages);
-        // This also stores the node's own record, which lists the independent replicas (invariant 3), and holds back all messages
-        // until the batch is synced.
+        // This also stores the node's own record, which lists the independent replicas (invariant 3), and
+        // holds back all messages until the batch is synced.
         journal.barrier();
         replica.written_in = journal.head.batch;
     }
@@ -92,13 +93,14 @@ impl Replicas {
         }
         self.usage.recount(&mut replica);
         self.all.insert(id, replica);
-        // The timer fires at once, but `may_campaign` holds a recovering replica back for a while (invariant 1).
+        // The timer fires at once, but `may_campaign` holds a recovering replica back for a while
+        // (invariant 1).
         self.schedule_election(ctx, id, ElectionDelay::None);
     }
 
-    /// Repairs a damaged replica from a snapshot that is older than its log, by applying the later entries again. Waiting for a
-    /// newer snapshot might not help, because this may be the only member that knows those entries to be decided. Returns false
-    /// if the log no longer has them.
+    /// Repairs a damaged replica from a snapshot that is older than its log, by applying the later entries
+    /// again. Waiting for a newer snapshot might not help, because this may be the only member that knows
+    /// those entries to be decided. Returns false if the log no longer has them.
     pub(super) fn repair_from_older(
         &mut self,
         ctx: &mut Context,
@@ -120,9 +122,9 @@ impl Replicas {
         true
     }
 
-    /// Frees the records of a lagging replica, because this node has no memory for both them and the snapshot that will replace
-    /// them. The replica becomes damaged. Returns false instead if its log has unwritten changes, if it leads, or if it was
-    /// stopped for violating an invariant.
+    /// Frees the records of a lagging replica, because this node has no memory for both them and the snapshot
+    /// that will replace them. The replica becomes damaged. Returns false instead if its log has unwritten
+    /// changes, if it leads, or if it was stopped for violating an invariant.
     pub(crate) fn drop_records(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
         let Some(replica) = self.get(id) else { return false };
         if replica.log.has_unwritten_state() || replica.log.is_leader() || replica.is_stopped {
@@ -132,15 +134,17 @@ impl Replicas {
         true
     }
 
-    /// Discards records that a comparison has judged to be wrong, also on disk, and asks `source` for a snapshot.
+    /// Discards records that a comparison has judged to be wrong, also on disk, and asks `source` for a
+    /// snapshot.
     pub(crate) fn discard_diverged(&mut self, ctx: &mut Context, id: PartitionId, source: NodeRef) {
         self.keep_only_votes(ctx, id);
         if let (Some(journal), Some(log)) = (&mut ctx.journal, self.damaged.get_mut(&id)) {
-            // No stream has the ID 0, so this checkpoint has no chunks, and a restart loads the replica as damaged.
+            // No stream has the ID 0, so this checkpoint has no chunks, and a restart loads the replica as
+            // damaged.
             journal.write_checkpoint(Stream { partition: id, id: 0, start: journal.head }, log, None);
         }
-        // A partition in this set skips one election, and asks the other members for catch-up instead. So the repaired replica
-        // finds an idle leader, which would not contact it, and does not depose that leader.
+        // A partition in this set skips one election, and asks the other members for catch-up instead. So the
+        // repaired replica finds an idle leader, which would not contact it, and does not depose that leader.
         self.awaiting_quorum.insert(id);
         self.notices.extend([PartitionNotice::Changed(id), PartitionNotice::NeedsSnapshot(id, source)]);
     }
@@ -148,8 +152,8 @@ impl Replicas {
     /// Turns a replica into a damaged one: frees its records, and keeps its log.
     fn keep_only_votes(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(mut replica) = self.remove(ctx, id) else { return };
-        // The log becomes a follower without a leader. Its outputs are dropped, because a damaged replica sends nothing
-        // (invariant 2). It learns of the leader again with the snapshot.
+        // The log becomes a follower without a leader. Its outputs are dropped, because a damaged replica
+        // sends nothing (invariant 2). It learns of the leader again with the snapshot.
         replica.log.resign(&mut Outbox::default());
         replica.log.suspect_leader(&mut Outbox::default());
         self.end_election(id);
@@ -171,8 +175,8 @@ impl Replicas {
             .collect()
     }
 
-    /// The partitions from whose members this node was removed, each with the log index of the removal. They are stored, so that
-    /// an older snapshot cannot bring such a replica back after a restart either.
+    /// The partitions from whose members this node was removed, each with the log index of the removal. They
+    /// are stored, so that an older snapshot cannot bring such a replica back after a restart either.
     pub(crate) fn removals(&self) -> Vec<(PartitionId, Index)> {
         self.removed_at.iter().map(|(id, index)| (*id, *index)).collect()
     }
@@ -186,7 +190,8 @@ impl Replicas {
         self.recovering.iter().filter(|id| !id.is_shared_log()).count() + self.damaged.len()
     }
 
-    /// Adds the log changes of the dirty replicas to the batch, and those of the lazy ones if the journal says that they are due.
+    /// Adds the log changes of the dirty replicas to the batch, and those of the lazy ones if the journal
+    /// says that they are due.
     pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
         // A partition's update continues the parts that it has applied, which only these records hold.
         self.write_shared_updates(journal);
@@ -229,8 +234,9 @@ impl Replicas {
     pub(super) fn handle_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         let Some(replica) = self.all.get_mut(id) else { return };
         if replica.log.is_leader() || replica.log.has_announced_entries() {
-            // This node's vote counts from now on, and may decide entries, which `drive` then applies. That can also happen at
-            // a follower, if the leader has *announced* that its own vote for those entries is on disk.
+            // This node's vote counts from now on, and may decide entries, which `drive` then applies. That
+            // can also happen at a follower, if the leader has *announced* that its own vote for those
+            // entries is on disk.
             self.drive(ctx, id, |replica, ctx, out| replica.log.on_synced(&ctx.process, point, out));
         } else {
             // The sync decides nothing here, so there is no output to process.
@@ -253,8 +259,9 @@ impl Replicas {
         self.close_all_dead_sessions(ctx);
     }
 
-    /// Asks one random live node per damaged replica for a snapshot. The members that the replica knows may be outdated, so the
-    /// *target members*, the nodes that should hold the partition now, are candidates too.
+    /// Asks one random live node per damaged replica for a snapshot. The members that the replica knows may
+    /// be outdated, so the *target members*, the nodes that should hold the partition now, are candidates
+    /// too.
     pub(crate) fn request_repairs(&mut self, ctx: &mut Context) {
         for (id, log) in &self.damaged {
             let known = log.members().nodes.iter().copied().chain(ctx.target_members(*id));

@@ -27,8 +27,8 @@ use store::{Key, LeaseId, Records};
 const PIN_TTL: Duration = Duration::from_secs(90);
 
 impl Replicas {
-    /// Answers a backup's operation if it only reads, keeps or drops pins, which needs no leader. Returns false for any other
-    /// operation, which the caller then passes on to the replica.
+    /// Answers a backup's operation if it only reads, keeps or drops pins, which needs no leader. Returns
+    /// false for any other operation, which the caller then passes on to the replica.
     pub(super) fn on_pin_operation(
         &mut self,
         ctx: &mut Context,
@@ -44,13 +44,15 @@ impl Replicas {
             }
             BackupOp::Confirm(_) | BackupOp::Inspect | BackupOp::StandbyPage(_) => return false,
             BackupOp::Progress => {
-                // This asks where the partition's log stands, and is a sign that incremental backups are in use. Those need to
-                // know which keys have changed, so the flag gives the replicas more memory for their lists of such keys.
+                // This asks where the partition's log stands, and is a sign that incremental backups are in
+                // use. Those need to know which keys have changed, so the flag gives the replicas more memory
+                // for their lists of such keys.
                 ctx.memory.is_watched = true;
                 return false;
             }
-            // The next two read a page of an incremental and of a full backup. The `Expiring` form of a result adds the
-            // remaining TTLs of the page's keys, and `Lost` says that the pin can no longer be read.
+            // The next two read a page of an incremental and of a full backup. The `Expiring` form of a
+            // result adds the remaining TTLs of the page's keys, and `Lost` says that the pin can no longer
+            // be read.
             BackupOp::Changes(request) => match self.read_changes(ctx, request) {
                 Some(page) => {
                     match self.times_left(ctx, page.changes.iter().filter_map(BackupChange::entry)) {
@@ -80,8 +82,8 @@ impl Replicas {
                 BackupOpResult::Done
             }
             BackupOp::Release(backup) => {
-                // The deadline stays. A request for a pin may still be waiting for a quorum to confirm its leader, and the pin
-                // that it then makes has to expire.
+                // The deadline stays. A request for a pin may still be waiting for a quorum to confirm its
+                // leader, and the pin that it then makes has to expire.
                 self.unpin(ctx, *backup);
                 BackupOpResult::Done
             }
@@ -90,8 +92,8 @@ impl Replicas {
         true
     }
 
-    /// The milliseconds that are left for each of these plain keys that has a TTL, and then for each TTL lease. `None`
-    /// if there are none.
+    /// The milliseconds that are left for each of these plain keys that has a TTL, and then for each TTL
+    /// lease. `None` if there are none.
     fn times_left<'a>(
         &self,
         ctx: &Context,
@@ -101,8 +103,9 @@ impl Replicas {
             let id = ctx.partition(key);
             match self.get(id) {
                 Some(replica) => replica.pinned_ttl_ms(ctx, key, version, ttl_ms),
-                // A former replica has no timers. Its records have the ages of the TTLs as the leader last logged them, by the
-                // version that started each TTL. An age may be too low, so the highest that any former replica has is taken.
+                // A former replica has no timers. Its records have the ages of the TTLs as the leader last
+                // logged them, by the version that started each TTL. An age may be too low, so the highest
+                // that any former replica has is taken.
                 None => {
                     let ages_ms = self
                         .former
@@ -138,8 +141,9 @@ impl Replicas {
         all.filter_map(estimate).chain(by_timer).max()
     }
 
-    /// Reads one page of an incremental backup (a *delta*), from the requested partitions in order. The page says how many of
-    /// them it has completed, and its cursor is the place in the next one. `None` if one of them can no longer be read.
+    /// Reads one page of an incremental backup (a *delta*), from the requested partitions in order. The page
+    /// says how many of them it has completed, and its cursor is the place in the next one. `None` if one of
+    /// them can no longer be read.
     fn read_changes(&mut self, ctx: &Context, request: &ChangesRequest) -> Option<ChangesPage> {
         let mut page = DeltaPageBuilder::new(ctx.config.snapshot_chunk_bytes_max);
         let mut cursor = request.cursor.clone();
@@ -148,8 +152,8 @@ impl Replicas {
             let mut read = |records: &mut Records| {
                 records.read_delta(partition, (request.pin, index), since, &cursor, &mut page)
             };
-            // The pin is in the current replica, or else in a former one. Reading a delta can add to it, so the current replica's
-            // memory is counted again.
+            // The pin is in the current replica, or else in a former one. Reading a delta can add to it, so
+            // the current replica's memory is counted again.
             let next = self.all.get_mut(partition).and_then(|replica| {
                 let next = read(&mut replica.records);
                 self.usage.recount(replica);

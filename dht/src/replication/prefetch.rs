@@ -65,8 +65,8 @@ impl Replicas {
                 replica.records.len(),
             ));
         }
-        // Pass 2: its key tables and its list of members. A Paxos message (`Log`) leads to a write, and an `Attempt` is a
-        // client's operation.
+        // Pass 2: its key tables and its list of members. A Paxos message (`Log`) leads to a write, and an
+        // `Attempt` is a client's operation.
         for (replica, message) in &targets {
             if matches!(message, Message::Log { .. }) {
                 replica.records.prefetch_for_write();
@@ -81,7 +81,8 @@ impl Replicas {
         let logs = targets.iter().filter_map(|(replica, message)| {
             if let Message::Log { message, .. } = message { Some((replica, &message.body)) } else { None }
         });
-        // Pass 3: the value in the oldest log entry. As the log advances, it drops that entry, and freeing the value touches it.
+        // Pass 3: the value in the oldest log entry. As the log advances, it drops that entry, and freeing
+        // the value touches it.
         for (replica, _) in logs.clone() {
             if let Some((_, Action::Change { change: Change::Put { value, .. }, .. })) =
                 client_write(replica.log.retained().next().map(|(_, entry)| entry))
@@ -89,8 +90,8 @@ impl Replicas {
                 black_box(value.as_bytes().first().copied());
             }
         }
-        // Pass 4: the session of the entry that is applied next, in which the replica checks whether the write is a retry. That
-        // entry is the oldest undecided one, or else the first in the message.
+        // Pass 4: the session of the entry that is applied next, in which the replica checks whether the
+        // write is a retry. That entry is the oldest undecided one, or else the first in the message.
         for (replica, body) in logs {
             let arriving = if let PaxosBody::Accept { entries, .. } = body { entries.first() } else { None };
             let next =

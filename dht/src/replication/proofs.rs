@@ -36,7 +36,8 @@ const ASKED_AT_ONCE_MAX: usize = 2;
 /// Tells the terms apart in which one node has led a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TermId {
-    /// The ballot in the log that decides the partition's entries. A joined partition's own ballot never changes.
+    /// The ballot in the log that decides the partition's entries. A joined partition's own ballot never
+    /// changes.
     ballot: Ballot,
     /// The index of its `Join`, because it can leave a shared log and return under the same ballot.
     join: Option<Index>,
@@ -57,7 +58,8 @@ struct Awaited {
     id: PartitionId,
     /// The term in which this node led it when the request arrived.
     term: TermId,
-    /// Followers may already know the entries up to this index as decided, so the proof waits until the leader does too.
+    /// Followers may already know the entries up to this index as decided, so the proof waits until the
+    /// leader does too.
     after: Index,
     /// Whether a quorum has yet to confirm the leader. False if the request itself has done so (see `begin`).
     needs_confirmation: bool,
@@ -82,8 +84,8 @@ pub(crate) struct LeadershipProofs {
 }
 
 impl LeadershipProofs {
-    /// Starts the proofs for the wanted partitions that this node leads. `caller` has sent the request, with its promise
-    /// count.
+    /// Starts the proofs for the wanted partitions that this node leads. `caller` has sent the request, with
+    /// its promise count.
     pub(crate) fn begin(
         ctx: &mut Context,
         replicas: &mut Replicas,
@@ -92,15 +94,18 @@ impl LeadershipProofs {
     ) -> LeadershipProofs {
         let mut awaited = Vec::new();
         let mut peers = Peers::new();
-        // Each partition is confirmed in one of three ways: by the request itself, by new votes (`outdated`), or by the check.
+        // Each partition is confirmed in one of three ways: by the request itself, by new votes (`outdated`),
+        // or by the check.
         let mut outdated = Vec::new();
         let mut checked = Vec::new();
         for replica in replicas.iter().filter(|replica| replica.log.is_leader() && is_wanted(replica)) {
-            // The request carries its sender's promise count, so it serves as that node's answer to the check. With three
-            // members, for example, a request from a follower whose last vote has the same count completes the quorum.
+            // The request carries its sender's promise count, so it serves as that node's answer to the
+            // check. With three members, for example, a request from a follower whose last vote has the same
+            // count completes the quorum.
             let needs_confirmation = !replica.log.is_confirmed_by(&ctx.process, caller, promise_count);
-            // `needs_fresh_votes`: so many votes are outdated that the check cannot reach a quorum. `lacks_near_vote`: it can, but
-            // only through a far follower, and getting a new vote from a near one is faster.
+            // `needs_fresh_votes`: so many votes are outdated that the check cannot reach a quorum.
+            // `lacks_near_vote`: it can, but only through a far follower, and getting a new vote from a near
+            // one is faster.
             if needs_confirmation
                 && (replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica))
             {
@@ -127,7 +132,8 @@ impl LeadershipProofs {
         for peer in peers {
             ctx.send(peer, Message::LeadershipCheck { check_id });
         }
-        // `request_votes` queues an internal read in the partition, which gets and retries the votes like any other read.
+        // `request_votes` queues an internal read in the partition, which gets and retries the votes like any
+        // other read.
         for id in outdated {
             replicas.change(id, |replica| replica.request_votes(ctx));
         }
@@ -175,7 +181,8 @@ impl LeadershipProofs {
         if waits { self.retry_at } else { ctx.now }
     }
 
-    /// Asks for votes if the check is overdue. It may be lost, a follower may be silent, or a reply may have outdated the last votes.
+    /// Asks for votes if the check is overdue. It may be lost, a follower may be silent, or a reply may have
+    /// outdated the last votes.
     pub(crate) fn retry(&mut self, ctx: &Context, replicas: &mut Replicas) {
         if ctx.now < self.retry_at {
             return;
@@ -195,8 +202,8 @@ struct Candidates {
     needed: usize,
 }
 
-/// The followers among which a quorum answers soonest. If too few are expected to confirm the leader, all followers are
-/// candidates, and `needed` exceeds their number, so that all are asked.
+/// The followers among which a quorum answers soonest. If too few are expected to confirm the leader, all
+/// followers are candidates, and `needed` exceeds their number, so that all are asked.
 fn candidates(ctx: &Context, replica: &Partition) -> Candidates {
     let is_useful =
         |n: &NodeRef| ctx.member(n.id).is_responsive() && replica.log.can_confirm(&ctx.process, n.id);
@@ -216,8 +223,8 @@ fn candidates(ctx: &Context, replica: &Partition) -> Candidates {
     Candidates { nodes: useful, needed }
 }
 
-/// A small set of followers that completes a quorum of each partition. It is a greedy cover: each step adds the follower that
-/// is a candidate of the most partitions which still lack one.
+/// A small set of followers that completes a quorum of each partition. It is a greedy cover: each step adds
+/// the follower that is a candidate of the most partitions which still lack one.
 fn few_followers(ctx: &Context, partitions: &[&Partition]) -> BTreeSet<NodeId> {
     let mut lacking: Vec<Candidates> = partitions.iter().map(|replica| candidates(ctx, replica)).collect();
     let mut chosen = BTreeSet::new();

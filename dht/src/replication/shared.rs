@@ -101,7 +101,8 @@ impl Replicas {
     fn on_new_standing(&mut self, ctx: &mut Context, id: PartitionId, standing: Standing) {
         let before = core::mem::replace(&mut self.sharing.log(id).standing, standing);
         if standing.term.is_none() && standing.leader.is_some_and(|leader| leader.id == ctx.me.id) {
-            // The followers already send gateways here, and the partitions lead only once the first entry is decided.
+            // The followers already send gateways here, and the partitions lead only once the first entry is
+            // decided.
             for partition in self.partitions_of(id) {
                 self.begin_log_change(ctx, partition);
             }
@@ -212,7 +213,8 @@ impl Replicas {
         }
     }
 
-    /// Tells the followers of a decision before the next tick would, because partitions have no leader until they know.
+    /// Tells the followers of a decision before the next tick would, because partitions have no leader until
+    /// they know.
     fn tell_decision(&mut self, ctx: &mut Context, id: PartitionId) {
         if let Some(shared) = self.all.get_mut(id) {
             shared.log.send_empty_accepts(&ctx.process, &mut self.out);
@@ -220,8 +222,8 @@ impl Replicas {
         }
     }
 
-    /// Appends the parts of a decided entry to their partitions' logs, and applies them. `written_ms` is the time of the
-    /// entry's record, if it was read from the WAL.
+    /// Appends the parts of a decided entry to their partitions' logs, and applies them. `written_ms` is the
+    /// time of the entry's record, if it was read from the WAL.
     fn deliver_parts(
         &mut self,
         ctx: &mut Context,

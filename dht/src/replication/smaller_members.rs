@@ -22,8 +22,8 @@ use ring::members::Member;
 use ring::{NodeId, PartitionId, PartitionMap};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The number of samples that are kept, one for each second. Growth is measured from the oldest, because a member's report
-/// includes nearly all that was written before it.
+/// The number of samples that are kept, one for each second. Growth is measured from the oldest, because a
+/// member's report includes nearly all that was written before it.
 const SAMPLES_MAX: usize = 3;
 
 /// Whether a write fits into the members of its partition, best first.
@@ -47,7 +47,8 @@ struct Estimate {
 /// What this node knows about the room of smaller members.
 #[derive(Debug, Default)]
 pub(super) struct SmallerMembers {
-    /// The live bytes of each replica at the last periodic checks, oldest first. Empty if no member is smaller.
+    /// The live bytes of each replica at the last periodic checks, oldest first. Empty if no member is
+    /// smaller.
     samples: VecDeque<BTreeMap<PartitionId, usize>>,
     /// The bytes that this node may admit for each smaller member before it estimates again.
     budgets: BTreeMap<NodeId, usize>,
@@ -57,20 +58,22 @@ fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// Whether a member has less memory than this node. Any other member fills no sooner than this node, which refuses writes by its
-/// own memory.
+/// Whether a member has less memory than this node. Any other member fills no sooner than this node, which
+/// refuses writes by its own memory.
 fn is_smaller(ctx: &Context, member: &Member) -> bool {
     let limit_bytes = member.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
-    // `limit_bytes` is the configured limit of the process, and this is the part that the member offers for data. Both are
-    // compared, because a member whose machine is short of memory offers less than its limit allows.
+    // `limit_bytes` is the configured limit of the process, and this is the part that the member offers for
+    // data. Both are compared, because a member whose machine is short of memory offers less than its limit
+    // allows.
     let data_bytes_max = to_usize(member.info.load.data_bytes_max);
     member.is_in_ring()
         && data_bytes_max > 0
         && (to_usize(limit_bytes) < ctx.config.memory_bytes_max || data_bytes_max < ctx.data_bytes_max())
 }
 
-/// The bytes of a replica that no compaction can free. While a backup is restored, the overhead of timers and of the allocator
-/// is left out, as in the leader's check of its own memory: data that once fitted should fit again.
+/// The bytes of a replica that no compaction can free. While a backup is restored, the overhead of timers and
+/// of the allocator is left out, as in the leader's check of its own memory: data that once fitted should fit
+/// again.
 fn live_bytes(usage: &ReplicaUsage) -> usize {
     usage.live_bytes() - if usage.restoring > 0 { usage.overhead_bytes } else { 0 }
 }
@@ -124,7 +127,8 @@ impl SmallerMembers {
         let Estimate { known_bytes, likely_bytes } = self.estimate(replicas, member);
         let limit_bytes = to_usize(member.info.load.data_bytes_max);
         let room_bytes = limit_bytes.saturating_sub(likely_bytes.saturating_add(bytes));
-        // Every node may be a leader that writes to this member, so each takes only its share of half of the room.
+        // Every node may be a leader that writes to this member, so each takes only its share of half of the
+        // room.
         self.budgets.insert(id, room_bytes / (2 * ctx.hash_ring().len().max(1)));
         if room_bytes > 0 {
             Fit::Fits

@@ -37,8 +37,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const FIRST_CHECK_DIVISOR: u32 = 10;
 /// The follow-up comes after the interval divided by this.
 const FOLLOW_UP_DIVISOR: u32 = 20;
-/// Up to this many peers are all asked at once. Asking fewer would save nothing, because the failure detector would ping the
-/// others instead.
+/// Up to this many peers are all asked at once. Asking fewer would save nothing, because the failure detector
+/// would ping the others instead.
 const ASKED_AT_ONCE_MAX: usize = 11;
 
 /// A peer's part in the latest check.
@@ -73,7 +73,8 @@ impl FreshnessChecks {
     /// Brings the next check forward if the replica of a partition has no age yet.
     pub(crate) fn on_partition_changed(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId) {
         if replicas.get(id).is_some_and(|p| !p.freshness.is_confirmed() && p.log.is_member(&ctx.process)) {
-            // A check replaces the previous one, whose replies need time to arrive while a ring is busy forming.
+            // A check replaces the previous one, whose replies need time to arrive while a ring is busy
+            // forming.
             let interval = ctx.timeout(Timing::Freshness);
             let soon = (ctx.now + interval / FIRST_CHECK_DIVISOR).max(self.last + interval / 2);
             self.next = Some(self.next.map_or(soon, |at| at.min(soon)));
@@ -105,8 +106,8 @@ impl FreshnessChecks {
         }
     }
 
-    /// Evaluates the previous check, opens a new one at each replica with this node's own report, and collects the peers to
-    /// ask.
+    /// Evaluates the previous check, opens a new one at each replica with this node's own report, and
+    /// collects the peers to ask.
     fn begin_check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         (self.last, self.check_id) = (ctx.now, ctx.next_id());
         self.peers.clear();
@@ -158,8 +159,9 @@ impl FreshnessChecks {
     }
 }
 
-/// A small set of nodes, chosen greedily, that includes a quorum of each local partition. The leaders are among them, because
-/// asking a leader keeps the connection to it open, by which a follower notices its crash soonest.
+/// A small set of nodes, chosen greedily, that includes a quorum of each local partition. The leaders are
+/// among them, because asking a leader keeps the connection to it open, by which a follower notices its crash
+/// soonest.
 fn quorums(ctx: &Context, replicas: &Replicas) -> BTreeSet<NodeId> {
     let leaders = replicas.iter().filter_map(|p| p.log.leader()).map(|leader| leader.id);
     let mut chosen: BTreeSet<NodeId> =
@@ -175,8 +177,8 @@ fn quorums(ctx: &Context, replicas: &Replicas) -> BTreeSet<NodeId> {
     chosen
 }
 
-/// Answers a peer's check with this node's `votes_end` in each partition of which `from` is a member. If those values have the
-/// hash `expected`, it only replies that they match.
+/// Answers a peer's check with this node's `votes_end` in each partition of which `from` is a member. If
+/// those values have the hash `expected`, it only replies that they match.
 pub(crate) fn on_check(
     ctx: &mut Context,
     replicas: &Replicas,

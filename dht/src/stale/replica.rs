@@ -19,7 +19,8 @@ use paxos::Index;
 use ring::PartitionId;
 use store::{Intent, Lock, Records, StoreError};
 
-/// Checks that this node's replica may serve a stale read, and returns it with its age. The error is the refusal to send.
+/// Checks that this node's replica may serve a stale read, and returns it with its age. The error is the
+/// refusal to send.
 pub(crate) fn admit<'a>(
     ctx: &Context,
     replicas: &'a mut Replicas,
@@ -29,7 +30,8 @@ pub(crate) fn admit<'a>(
 ) -> Result<(&'a Partition, Option<Duration>), StaleAnswer> {
     // A replica is stopped after it has violated an invariant.
     let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process) && !p.is_stopped);
-    // During a restore, only pages of the ring's own collection, which has the users and settings, stay readable.
+    // During a restore, only pages of the ring's own collection, which has the users and settings, stay
+    // readable.
     let is_closed = |p: &Partition| {
         if let StaleTarget::Page(name, ..) = target {
             p.records.is_closed(name)
@@ -74,8 +76,8 @@ pub(crate) fn answer(
     StaleAnswer::Data(data, age)
 }
 
-/// The version of the oldest lock that may hide a committed write from this read. A transaction's new value stays in its lock
-/// for a short time after the commit. Collections have no such locks.
+/// The version of the oldest lock that may hide a committed write from this read. A transaction's new value
+/// stays in its lock for a short time after the commit. Collections have no such locks.
 fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
     let version = |lock: &Lock| (lock.intent != Intent::Keep).then_some(lock.version);
     match target {

@@ -14,7 +14,8 @@ use ring::to_u64;
 use store::Key;
 use store::collection::PageBudget;
 
-/// Sorts the keys, and keeps those whose names fit into a page. Returns the first key that was removed, at which the page ends.
+/// Sorts the keys, and keeps those whose names fit into a page. Returns the first key that was removed, at
+/// which the page ends.
 pub(super) fn keep_first(keys: &mut Vec<Key>, budget: PageBudget) -> Option<Key> {
     keys.sort_unstable();
     keys.dedup();
@@ -37,7 +38,8 @@ pub(super) fn read(ctx: &Context, replicas: &Replicas, scan: &Scan, cut: u64, ke
     for key in keys.iter().take(NAMED_KEYS_MAX) {
         let Some(p) = replicas.for_scan(ctx.partition(key), scan.at) else { continue };
         let Some(view) = p.at_cut(cut) else { continue };
-        // The reply names the partitions that were read, so that the sender can tell an absent key from an unread one.
+        // The reply names the partitions that were read, so that the sender can tell an absent key from an
+        // unread one.
         reply.partitions.insert(p.id);
         // The page ends where the values fill it. The keys from there on belong to the next page.
         if merge.scan().span.contains(key)

@@ -96,8 +96,9 @@ impl Unread {
                 Unread::Stored(ids, StaleTarget::Scan(Box::new(request.scan.clone())), age_max)
             }
             At::Current => {
-                // If the gateway follows this node in a partition, its request can count as its own confirmation.
-                // `promise_count` shows whether it has promised another leader since its last vote.
+                // If the gateway follows this node in a partition, its request can count as its own
+                // confirmation. `promise_count` shows whether it has promised another leader since its last
+                // vote.
                 let caller = (gateway.id, request.promise_count);
                 // The gateway reads the others separately, and retries until they are ready.
                 let is_ready = |p: &&Partition| p.log.is_leader() && is_wanted(p) && !p.is_catching_up(ctx);
@@ -177,7 +178,8 @@ struct SweepPart {
 impl SweepPart {
     fn new(ctx: &Context, asker: Asker, unread: Unread) -> SweepPart {
         let scan = &asker.request.scan;
-        // This node's share of the page is that of the ring's partitions. But it may have a key of every folder.
+        // This node's share of the page is that of the ring's partitions. But it may have a key of every
+        // folder.
         let whole =
             if scan.folders.is_some() { unread.count() } else { to_usize(ctx.partitions.count().into()) };
         let budget = share_of(ctx, scan.budget, unread.count(), whole);
@@ -233,8 +235,8 @@ impl SweepPart {
 
     /// Takes as many partitions as are ready, and are expected to fit into the slice.
     ///
-    /// For example, if this node's page may have 1,000 keys from 50 partitions, each is expected to add 20 keys. A
-    /// group of five partitions then gets a budget of 100 keys plus `KEYS_MARGIN`.
+    /// For example, if this node's page may have 1,000 keys from 50 partitions, each is expected to add 20
+    /// keys. A group of five partitions then gets a budget of 100 keys plus `KEYS_MARGIN`.
     fn next_group(&mut self, ctx: &mut Context, replicas: &mut Replicas, work_left: usize) -> Option<Group> {
         let scan = self.merge.scan();
         let keys_max = to_usize(scan.budget.keys_max);
@@ -250,7 +252,8 @@ impl SweepPart {
         while ids.len() <= further_max
             && let Some(id) = self.unread.pop(ctx, replicas, &mut self.age)
         {
-            // A transaction's listing leaves out a partition in which it has to wait. The gateway reads that separately.
+            // A transaction's listing leaves out a partition in which it has to wait. The gateway reads that
+            // separately.
             let must_wait = |p: &Partition| scan.role.is_some() && p.has_intent_in(&scan.span);
             if replicas.for_scan(id, scan.at).is_some_and(|p| !must_wait(p)) {
                 ids.push(id);
@@ -271,7 +274,8 @@ impl SweepPart {
         Some(Group { ids, reader })
     }
 
-    /// Reads one slice of a group. If one of its replicas can no longer be read, the reply leaves out the group.
+    /// Reads one slice of a group. If one of its replicas can no longer be read, the reply leaves out the
+    /// group.
     fn read_group(&mut self, ctx: &Context, replicas: &Replicas, mut group: Group, work_left: &mut usize) {
         let at = self.merge.scan().at;
         let mut members = SmallVec::<&Partition, 1>::with_capacity(group.ids.len());
@@ -321,7 +325,8 @@ impl SweepPart {
         self.merge.memory_bytes() + self.filter.held_bytes() + of_group
     }
 
-    /// Sends the page. `is_unfinished` makes the gateway ask this node again for the partitions that it has not read.
+    /// Sends the page. `is_unfinished` makes the gateway ask this node again for the partitions that it has
+    /// not read.
     fn reply(self, ctx: &mut Context, is_unfinished: bool) {
         let (partitions, page, age) = (self.covered, self.merge.finish(), self.age);
         self.asker.send(ctx, ScanReply { partitions, page, is_unfinished, age, ..ScanReply::default() });
@@ -377,15 +382,17 @@ impl SweepParts {
             let is_late = part.deadline <= ctx.now;
             let has_read_all = part.current.is_none() && part.unread.count() == 0;
             let lacks_proof_for_too_long = is_late && part.ready_at(ctx, replicas) > ctx.now;
-            // Each part gets an equal share of the memory. The `+ 1` is this one, which is not in the queue now.
+            // Each part gets an equal share of the memory. The `+ 1` is this one, which is not in the queue
+            // now.
             let is_too_large = || part.held_bytes() * (self.0.len() + 1) > HELD_BYTES_MAX;
             if has_read_all || lacks_proof_for_too_long {
-                // This node can add nothing more. Partitions without a proof are left out of the reply (invariant 2).
+                // This node can add nothing more. Partitions without a proof are left out of the reply
+                // (invariant 2).
                 let is_unfinished = false;
                 part.reply(ctx, is_unfinished);
             } else if (is_late && !part.covered.is_empty()) || is_too_large() {
-                // The gateway is to ask for the other partitions again. A late part first completes one group, or
-                // the sweep would make no progress.
+                // The gateway is to ask for the other partitions again. A late part first completes one
+                // group, or the sweep would make no progress.
                 let is_unfinished = true;
                 part.reply(ctx, is_unfinished);
             } else {

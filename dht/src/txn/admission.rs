@@ -53,7 +53,8 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     }
     let keys_max = config.transaction_keys_max;
     let mut keys = request.keys_len();
-    // `keys_len` counts a key again for each step that uses it. Only a call that seems too large pays for an exact count.
+    // `keys_len` counts a key again for each step that uses it. Only a call that seems too large pays for an
+    // exact count.
     if keys > keys_max {
         keys = request.keys().collect::<BTreeSet<_>>().len();
     }
@@ -66,7 +67,8 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
 /// The reason to reject a call of a transaction that lists plain keys, if there is one.
 fn check_listings(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     let ranges = &request.log.trailer.ranges;
-    // The transaction takes effect before its conclusion, and nothing keeps the collection's keys as they are until then.
+    // The transaction takes effect before its conclusion, and nothing keeps the collection's keys as they are
+    // until then.
     let has_items = |part: &CollectionPart| {
         part.edit.is_some() || !part.reads.is_empty() || part.ranges().next().is_some()
     };
@@ -82,22 +84,22 @@ fn check_listings(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     too_long.or_else(|| request.listed_prefixes.iter().find_map(|key| limits::key_too_long(&ctx.config, key)))
 }
 
-/// Completes a commit that has `request.once`: derives its point from the log if the client has sent none, and adapts its part
-/// in a collection. Returns the reply that rejects it, if there is one.
+/// Completes a commit that has `request.once`: derives its point from the log if the client has sent none,
+/// and adapts its part in a collection. Returns the reply that rejects it, if there is one.
 pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<Reply> {
     // A call without `once` is accepted as it is.
     let point = request.once.as_ref()?.point;
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
         return Some(Reply::Failed(Failure::PointUnfit));
     };
-    // A collection's revision is marked as *joint* if its commit also writes keys outside the collection (`may_write`). The
-    // mark shows that undoing the revision would take back only a part of the commit.
+    // A collection's revision is marked as *joint* if its commit also writes keys outside the collection
+    // (`may_write`). The mark shows that undoing the revision would take back only a part of the commit.
     let is_joint = request.may_write();
     let once = request.once.as_mut()?;
     once.point = Some(point);
     if Some(point.ring) != ctx.ring {
-        // The point is from another ring, which may have applied an earlier sending. This ring may have been restored from a
-        // backup of that one, so applying the commit here could apply it twice.
+        // The point is from another ring, which may have applied an earlier sending. This ring may have been
+        // restored from a backup of that one, so applying the commit here could apply it twice.
         return Some(Reply::Failed(Failure::CommitUnknown));
     } else if !ctx.partitions.contains(point.partition)
         || once.collection.as_ref().is_some_and(|part| ctx.partition(&part.name) != point.partition)
@@ -113,11 +115,12 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
     complete_collection(ctx, part)
 }
 
-/// The point for a commit whose client has sent none, or `None` if the log yields none. It is the read point of the log's first
-/// key that may be written, or else of its first key. All sendings of a commit must get the same one, at any node of any
-/// release.
+/// The point for a commit whose client has sent none, or `None` if the log yields none. It is the read point
+/// of the log's first key that may be written, or else of its first key. All sendings of a commit must get
+/// the same one, at any node of any release.
 fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
-    // A commit with a collection is decided in the collection's partition, so a point from a key of the log would not fit.
+    // A commit with a collection is decided in the collection's partition, so a point from a key of the log
+    // would not fit.
     if request.collection().is_some() {
         return None;
     }
@@ -153,8 +156,9 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
     let edit = part.edit.as_mut()?;
     // Deleted keys shall not count towards the limit on the keys that the edit may scan.
     edit.ignore_deleted_keys();
-    // An edit can write a large value and then read it in many ranges, which would make a huge result. It is denied here. That
-    // depends on the request alone, so every node denies every sending, and no partition has to record the denial.
+    // An edit can write a large value and then read it in many ranges, which would make a huge result. It is
+    // denied here. That depends on the request alone, so every node denies every sending, and no partition
+    // has to record the denial.
     let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
     edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
 }
@@ -189,8 +193,8 @@ fn check_collection(ctx: &Context, part: &CollectionPart) -> Option<Failure> {
     part.ranges().find_map(|read| limits::range_too_long(config, &read.span))
 }
 
-/// The keys that a commit has read, and that a local replica shows to have changed since. The commit then cannot succeed with
-/// that log, and need not take any lock to find out.
+/// The keys that a commit has read, and that a local replica shows to have changed since. The commit then
+/// cannot succeed with that log, and need not take any lock to find out.
 pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> Vec<Key> {
     if !request.commit {
         return Vec::new();
@@ -211,8 +215,9 @@ pub(super) fn shares_log(ctx: &Context, replicas: &Replicas, request: &TxRequest
         && replicas.may_share_log(ctx, request.keys().map(|key| ctx.partition(key)).chain(decider))
 }
 
-/// Whether a call only reads, and the local replicas show that transactions are about to write at least two of its keys. The
-/// coordinator then reads under locks, because reads without them would hardly be consistent.
+/// Whether a call only reads, and the local replicas show that transactions are about to write at least two
+/// of its keys. The coordinator then reads under locks, because reads without them would hardly be
+/// consistent.
 pub(super) fn is_contended(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
     let is_write_locked = |key: &&Key| {
         replicas.get(ctx.partition(key)).is_some_and(|replica| replica.records.lookup(key).is_write_locked())

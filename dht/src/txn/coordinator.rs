@@ -79,8 +79,8 @@ use store::{EditResult, Key, ObservedState, TxId};
 pub(super) enum CoordinatorOutput {
     /// Submit this operation, and report its result with the given index.
     Submit(usize, PartitionId, GatewayOp),
-    /// Open a session, which deduplicates this node's writes, in each partition of the transaction. Also allocate a transaction
-    /// id in the decision partition.
+    /// Open a session, which deduplicates this node's writes, in each partition of the transaction. Also
+    /// allocate a transaction id in the decision partition.
     AllocateId,
     /// Reserve memory, so that the values of this round may have this size in total, and report the result.
     Reserve(usize),
@@ -127,7 +127,8 @@ enum Stage {
     Aborting,
     /// Finding out whether an earlier sending of this commit succeeded.
     Resolving,
-    /// Looking for a key that this commit would have changed. If it is unchanged, no earlier sending was applied.
+    /// Looking for a key that this commit would have changed. If it is unchanged, no earlier sending was
+    /// applied.
     Rereading,
     /// Asking the decision partition for the places of a committed transaction.
     AskingPlaces,
@@ -146,19 +147,23 @@ type Round = SmallVec<(usize, OperationResult), 2>;
 #[derive(Clone, Debug)]
 pub(super) struct TxCall {
     pub(super) request: TxRequest,
-    /// When the call arrived, by the logical clock that orders transactions. The older one wins a conflict over a lock.
+    /// When the call arrived, by the logical clock that orders transactions. The older one wins a conflict
+    /// over a lock.
     pub(super) started_us: u64,
-    /// After a conflict, a transaction queues for its keys at their leaders, oldest first. This is its place in those queues
-    /// (`txn::reservations`).
+    /// After a conflict, a transaction queues for its keys at their leaders, oldest first. This is its place
+    /// in those queues (`txn::reservations`).
     pub(super) turn: Option<Turn>,
-    /// The round trip to half of the nodes. In conflicts over locks, a transaction over many partitions counts as older than it
-    /// is, by a time that depends on this. It is measured when the call arrives, so that all runs have the same age.
+    /// The round trip to half of the nodes. In conflicts over locks, a transaction over many partitions
+    /// counts as older than it is, by a time that depends on this. It is measured when the call arrives, so
+    /// that all runs have the same age.
     pub(super) round_trip: Duration,
-    /// Whether the decision partition must be locked too, because the coordinator has to compute the writes, or there are none.
+    /// Whether the decision partition must be locked too, because the coordinator has to compute the writes,
+    /// or there are none.
     pub(super) locks_decider: bool,
     /// Keys of the client's log that this node knows to have changed.
     pub(super) overwritten: Vec<Key>,
-    /// Whether several of the keys that it reads are being written, so that two rounds of reads would hardly agree.
+    /// Whether several of the keys that it reads are being written, so that two rounds of reads would hardly
+    /// agree.
     pub(super) is_contended: bool,
     /// Whether it commits, and all its partitions seem to share a log.
     pub(super) shares_log: bool,
@@ -211,10 +216,11 @@ pub(super) struct Coordinator {
 
     // The outcome, and what else the reply carries.
     is_committed: bool,
-    /// Whether the conclusion has been refused. For a commit with a point, that entry acts as a fence, so `deny` logs no other.
+    /// Whether the conclusion has been refused. For a commit with a point, that entry acts as a fence, so
+    /// `deny` logs no other.
     is_fenced: bool,
-    /// A commit may also edit one collection, a key space with revisions. This is the result of that edit, once it has
-    /// committed.
+    /// A commit may also edit one collection, a key space with revisions. This is the result of that edit,
+    /// once it has committed.
     edited: Option<EditResult>,
     /// The position of the conclusion, which can be the point of further commits.
     next_position: Option<ReadPoint>,
@@ -266,8 +272,8 @@ impl Coordinator {
         let request = &self.call.request;
         let has_read_other_ring = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
         if request.only_releases() {
-            // The client has sent an empty commit just to leave the queues for keys (see `TxCall::turn`). That happens when the
-            // reply is sent.
+            // The client has sent an empty commit just to leave the queues for keys (see `TxCall::turn`).
+            // That happens when the reply is sent.
             self.end(TxOutcome::Committed(Vec::new()));
         } else if has_read_other_ring && self.is_repetition() {
             // Only the other ring knows whether it has applied the first sending.
@@ -276,8 +282,8 @@ impl Coordinator {
             // The versions of another ring may equal this ring's by chance.
             self.end(TxOutcome::Conflict(self.log.entries.keys().cloned().collect()));
         } else if self.is_repetition() && request.has_new_keys() {
-            // A new key has no version in the log whose change would stop a second application. So the steps are not executed
-            // again, and the run only finds out what became of the earlier sendings.
+            // A new key has no version in the log whose change would stop a second application. So the steps
+            // are not executed again, and the run only finds out what became of the earlier sendings.
             self.resolve();
         } else if let (Some(turn), false) = (self.call.turn, request.reserved_prefixes.is_empty()) {
             self.queue_for_prefixes(turn);
@@ -301,9 +307,9 @@ impl Coordinator {
             // A commit with a point logs a conclusion in any case, so it locks even if it writes nothing.
             have_conditions_held && request.has_new_keys()
         } else if self.needs_consistent_reads() {
-            // This is a transaction's first call, and it only reads. It usually gets consistent results by reading twice. Locks
-            // cost log entries, which is worth it only where two rounds of reads would hardly agree. A single read is
-            // consistent by itself.
+            // This is a transaction's first call, and it only reads. It usually gets consistent results by
+            // reading twice. Locks cost log entries, which is worth it only where two rounds of reads would
+            // hardly agree. A single read is consistent by itself.
             let expects_changes = request.conflicts > 0 || self.call.is_contended;
             expects_changes && request.steps.len() > 1
         } else {
@@ -335,7 +341,8 @@ impl Coordinator {
         self.stage == Stage::Deciding
     }
 
-    /// The phase under which a transaction's report lists the current stage. `None` once the run has an outcome.
+    /// The phase under which a transaction's report lists the current stage. `None` once the run has an
+    /// outcome.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
             Stage::Queueing | Stage::Reading => TxPhase::Read,
@@ -433,11 +440,12 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Ends a run because keys have changed since they were read, and works out what that means for the other sendings.
+    /// Ends a run because keys have changed since they were read, and works out what that means for the other
+    /// sendings.
     ///
-    /// For example, the client has read `a` at version 5, and `a` now has 8. A version never recurs, so no sending can commit any
-    /// more, but one of them may be what wrote version 8. Had the client read `a` as absent, a delayed sending could still
-    /// commit after `a` is deleted again.
+    /// For example, the client has read `a` at version 5, and `a` now has 8. A version never recurs, so no
+    /// sending can commit any more, but one of them may be what wrote version 8. Had the client read `a` as
+    /// absent, a delayed sending could still commit after `a` is deleted again.
     fn on_changed(&mut self, keys: Vec<Key>) {
         let logged = &self.call.request.log.entries;
         let has_version = |key| logged.get(key).is_some_and(|e| matches!(e.seen, ObservedState::Version(_)));
@@ -445,7 +453,8 @@ impl Coordinator {
         let sendings = if !is_a_version_outdated {
             OtherSendings::MayStillCommit
         } else if self.stage == Stage::Deciding {
-            // The decision partition looks for the commit's id before it compares the keys, so it has not found the id.
+            // The decision partition looks for the commit's id before it compares the keys, so it has not
+            // found the id.
             OtherSendings::NotApplied
         } else {
             OtherSendings::MayHaveCommitted
@@ -517,8 +526,8 @@ impl Coordinator {
         log
     }
 
-    /// The point that the client can use for its next commit. There is one if this commit had a point, and its conclusion was
-    /// logged.
+    /// The point that the client can use for its next commit. There is one if this commit had a point, and
+    /// its conclusion was logged.
     fn next_point(&self) -> Option<CommitPoint> {
         let point = self.kind.point()?;
         let position = self.next_position?;
@@ -552,21 +561,25 @@ impl Coordinator {
         self.unlock();
     }
 
-    /// Whether this outcome may be reported only through `deny`, which makes sure that it holds for all sendings.
+    /// Whether this outcome may be reported only through `deny`, which makes sure that it holds for all
+    /// sendings.
     fn depends_on_other_sendings(&self, outcome: &TxOutcome) -> bool {
-        // A condition on a key of the client's log fails in every sending alike. A condition on any other key may have failed
-        // only because another sending has written that key, or may hold for a later sending.
+        // A condition on a key of the client's log fails in every sending alike. A condition on any other key
+        // may have failed only because another sending has written that key, or may hold for a later sending.
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
-        // A commit with a point is reported as not applied only after the decision partition has recorded that.
+        // A commit with a point is reported as not applied only after the decision partition has recorded
+        // that.
         let needs_record = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
         may_differ || needs_record
     }
 
-    /// Ends a run with a failure. The run must have proposed no conclusion, or one that is known not to have committed.
+    /// Ends a run with a failure. The run must have proposed no conclusion, or one that is known not to have
+    /// committed.
     pub(super) fn fail(&mut self, failure: Failure) {
         if failure == Failure::Full && self.is_repetition() && self.stage != Stage::Resolving {
-            // A ring that is out of memory refuses the writes before it looks for the id, so the first sending may have
-            // committed. `resolve` finds that out, unless the run has failed in that very stage.
+            // A ring that is out of memory refuses the writes before it looks for the id, so the first
+            // sending may have committed. `resolve` finds that out, unless the run has failed in that very
+            // stage.
             return self.resolve();
         }
         if may_hide_commit(&failure) {
@@ -578,8 +591,9 @@ impl Coordinator {
     }
 }
 
-/// Whether another sending may have caused this failure by committing, for example by filling the ring. Every further sending
-/// would then fail in the same way, so the client could never find out that its commit was applied.
+/// Whether another sending may have caused this failure by committing, for example by filling the ring. Every
+/// further sending would then fail in the same way, so the client could never find out that its commit was
+/// applied.
 fn may_hide_commit(failure: &Failure) -> bool {
     matches!(
         failure,

@@ -27,8 +27,8 @@ use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Command;
 
-/// The approximate number of ids in a slice. A partition has two tables of ids, one for each kind of commit, and a slice may
-/// take this many from each.
+/// The approximate number of ids in a slice. A partition has two tables of ids, one for each kind of commit,
+/// and a slice may take this many from each.
 const SLICE_IDS: usize = 4096;
 /// The pause between two slices.
 const SLICE_PAUSE: Duration = Duration::from_millis(10);
@@ -43,8 +43,8 @@ struct RecordedIds {
 /// The timers after which commit ids are forgotten.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
-    /// The ids that each timer will forget, by its due time. That is a `Context::running_time`, which stands still while this
-    /// node is stalled.
+    /// The ids that each timer will forget, by its due time. That is a `Context::running_time`, which stands
+    /// still while this node is stalled.
     timers: BTreeMap<(Time, PartitionId), RecordedIds>,
     partitions_with_timer: BTreeSet<PartitionId>,
 }
@@ -85,9 +85,9 @@ impl Forgetting {
     ) {
         let Some(replica) = replicas.get_mut(partition) else { return };
         replica.set_id_timer(false);
-        // A client that is still sending a large commit has asked to keep the ids after some version (`partition::points`).
-        // Without them, the partition could not tell whether that commit is new. The kept ids get a new timer once the entry
-        // below is applied.
+        // A client that is still sending a large commit has asked to keep the ids after some version
+        // (`partition::points`). Without them, the partition could not tell whether that commit is new. The
+        // kept ids get a new timer once the entry below is applied.
         let up_to = match replica.kept_point(ctx) {
             Some(kept_after) => ids.up_to.min(kept_after),
             None => ids.up_to,

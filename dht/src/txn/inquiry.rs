@@ -55,12 +55,14 @@ pub(super) struct Inquiry {
 }
 
 impl Inquiry {
-    /// Asks the partitions. `job` is the number under which the caller gets their answers, and passes them to `on_result`.
+    /// Asks the partitions. `job` is the number under which the caller gets their answers, and passes them to
+    /// `on_result`.
     pub(super) fn begin(&self, ctx: &mut Context, gateway: &mut Gateway, job: u64) {
         let operation = match self.question {
             Question::LookUp(id) => GatewayOp::CommitStatus(id),
-            // `Action::Resolve` records the id as aborted unless it has committed, which is the fence. The similar
-            // `Action::Fence` would last longer, but makes the partition's slow transactions conflict.
+            // `Action::Resolve` records the id as aborted unless it has committed, which is the fence. The
+            // similar `Action::Fence` would last longer, but makes the partition's slow transactions
+            // conflict.
             Question::Fence(id) => GatewayOp::Execute(Action::Resolve { op: id }),
             Question::FenceOnce(ticket) => GatewayOp::Execute(Action::FenceOnce(ticket)),
         };
@@ -82,8 +84,9 @@ impl Inquiry {
             // The partition may have forgotten the id, so an earlier sending may have committed.
             self.reply = Reply::Failed(Failure::CommitUnknown);
         } else if !matches!(result, OperationResult::Answered(_)) {
-            // The partition has not answered, and may have recorded the id. Reporting a conflict would make the client run its
-            // transaction again. This failure says only that this one sending was not applied.
+            // The partition has not answered, and may have recorded the id. Reporting a conflict would make
+            // the client run its transaction again. This failure says only that this one sending was not
+            // applied.
             self.reply = Reply::Failed(not_applied(result));
         }
         if self.deciders.is_empty() { Some(self.reply.clone()) } else { None }

@@ -27,8 +27,8 @@ use messages::tx::TurnEnd;
 use ring::PartitionId;
 use store::Key;
 
-/// Clients use a point for new commits during this fraction of the time for which ids are kept. The rest of that time is for
-/// repeating those commits.
+/// Clients use a point for new commits during this fraction of the time for which ids are kept. The rest of
+/// that time is for repeating those commits.
 const LIFETIME_DIVISOR: u32 = 6;
 /// A large commit is expected to arrive at this rate, which is half of that of the slowest supported link.
 const COMMIT_BYTES_PER_MS: u64 = 128;
@@ -69,7 +69,8 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
     let name_of = |prefix: &Key| Key::new(&[prefix.as_bytes(), &[ANY_SUFFIX]].concat());
     reserved_keys.extend(reserved_prefixes.iter().map(name_of));
     let mut reservation = None;
-    // Only a collection's keys are reserved here. Keys outside collections are reserved by the transaction's reads.
+    // Only a collection's keys are reserved here. Keys outside collections are reserved by the transaction's
+    // reads.
     if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
         let clock_us = ctx.tx_clock.next_us(ctx.now);
         let mut turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, pace, clock_us);
@@ -95,8 +96,8 @@ pub(crate) fn reply(
     if let Some(place) = started_us
         && *result == OperationResult::Rejected(Rejection::Locked)
     {
-        // The client may not return, so its reservations must not hold up the queue meanwhile. It ends its turn as a `Reader`,
-        // because it has written nothing.
+        // The client may not return, so its reservations must not hold up the queue meanwhile. It ends its
+        // turn as a `Reader`, because it has written nothing.
         reservations::end_turn(ctx, gateway, place, [(partition, TurnEnd::Reader)].into());
         return Reply::Failed(Failure::Queued { place });
     }

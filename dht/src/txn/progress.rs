@@ -16,9 +16,11 @@ use messages::message::Message;
 use ring::{NodeRef, Time};
 use std::collections::BTreeSet;
 
-/// A slow coordinator reports its progress this many times within the age at which its locks would be aborted.
+/// A slow coordinator reports its progress this many times within the age at which its locks would be
+/// aborted.
 const REPORTS: u32 = 4;
-/// An operation that carries this much takes a good part of the time between two reports on the slowest supported link.
+/// An operation that carries this much takes a good part of the time between two reports on the slowest
+/// supported link.
 const TRANSFER_BYTES_MIN: usize = 24 << 10;
 
 /// The time between two reports.

@@ -37,9 +37,9 @@ impl Transactions {
                 Ok(()) => {
                     let run = first.remove();
                     let waited = run.client.waited + ctx.now.since(run.client.began);
-                    // New operations get their deadline shortened by `ctx.waited`, the time that the current request has
-                    // already spent. That request is the one which has freed the room, so its value is swapped out while this
-                    // call starts.
+                    // New operations get their deadline shortened by `ctx.waited`, the time that the current
+                    // request has already spent. That request is the one which has freed the room, so its
+                    // value is swapped out while this call starts.
                     let of_caller = core::mem::replace(&mut ctx.waited, waited);
                     self.quota.add(ctx, run.charge);
                     self.start(ctx, gateway, run);

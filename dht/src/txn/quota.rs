@@ -20,22 +20,26 @@ use crate::context::Context;
 use crate::context::memory::MemoryUsage;
 use messages::api::{Failure, TxRequest};
 
-/// The reads that one call has in flight. More would only wait in queues, until they seemed to have no quorum.
+/// The reads that one call has in flight. More would only wait in queues, until they seemed to have no
+/// quorum.
 pub(super) const READS_IN_FLIGHT_MAX: usize = 2048;
-/// The bytes of values for which each step is charged in advance. A call reads that much without asking for the sizes first.
+/// The bytes of values for which each step is charged in advance. A call reads that much without asking for
+/// the sizes first.
 pub(super) const STEP_VALUE_BYTES: usize = 1 << 10;
 /// The same, but charged once for each call, on top of its steps.
 pub(super) const CALL_VALUE_BYTES: usize = 16 << 10;
 /// The most partitions that a commit asks at once, of those that the sweep of its ranges has left out.
 pub(super) const CHECKS_IN_FLIGHT_MAX: usize = 16;
-/// The memory for a key in the transaction's record of reads and writes, its copies and its operation, without the key's bytes.
+/// The memory for a key in the transaction's record of reads and writes, its copies and its operation,
+/// without the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 1 << 10;
-/// The same for an *item*, a key of a collection (an etcd-style key space) that the client has read. It needs no operation, and is
-/// only copied into the log entry that commits.
+/// The same for an *item*, a key of a collection (an etcd-style key space) that the client has read. It needs
+/// no operation, and is only copied into the log entry that commits.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 /// A call that needs more than this is large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
-/// This much is not counted, so that small calls are served even if data and other calls have taken all memory.
+/// This much is not counted, so that small calls are served even if data and other calls have taken all
+/// memory.
 const UNCOUNTED_BYTES: usize = 4 << 20;
 /// All calls together share this fraction of the gateway's operations (invariant 1).
 const OPERATIONS_DIVISOR: usize = 2;
@@ -93,7 +97,8 @@ impl Quota {
     ///
     /// # Errors
     ///
-    /// [`Failure::Busy`] if a retry may find room, and [`Failure::TooMuchRead`] if the stored data alone leaves too little memory.
+    /// [`Failure::Busy`] if a retry may find room, and [`Failure::TooMuchRead`] if the stored data alone
+    /// leaves too little memory.
     pub(super) fn check(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         self.check_memory(ctx, charge)?;
         let (used, share) = if charge.is_large() {
@@ -106,14 +111,15 @@ impl Quota {
         if fits { Ok(()) } else { Err(Failure::Busy) }
     }
 
-    /// Checks only the memory. A call that has started, and so already has its operations, uses this before it reads more.
+    /// Checks only the memory. A call that has started, and so already has its operations, uses this before
+    /// it reads more.
     pub(super) fn check_memory(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;
         // The process needs a margin for its own overhead. Only large calls have to leave that free.
         let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
-        // `call_bytes_max(used)` is what `used` leaves of the node's memory limit, but at least a reserve that data never takes.
-        // `granted_bytes` is what the server's connections and disk hold of that.
+        // `call_bytes_max(used)` is what `used` leaves of the node's memory limit, but at least a reserve
+        // that data never takes. `granted_bytes` is what the server's connections and disk hold of that.
         let free_bytes =
             ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(external.granted_bytes + margin_bytes);
         let is_only_large_call = charge.is_large() && large.bytes == 0;
@@ -124,7 +130,8 @@ impl Quota {
             // A further large call must fit into the half that all transactions share.
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
         } else {
-            // Small calls get the uncounted bytes on top of the half that all transactions share (invariant 2).
+            // Small calls get the uncounted bytes on top of the half that all transactions share
+            // (invariant 2).
             small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
         };
         if fits {
@@ -133,14 +140,16 @@ impl Quota {
         // Without a rule, nothing has promised to keep the history.
         let spares_history = charge.only_reads && !ctx.history_rules.all.is_empty();
         if is_only_large_call && !spares_history {
-            // No other large call will return memory. So the node's *history*, its old revisions and events, has to make room for
-            // the retry.
+            // No other large call will return memory. So the node's *history*, its old revisions and events,
+            // has to make room for the retry.
             let lacking_bytes =
                 (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
-            // This asks `reclaim` to shrink the history by that much. It is `None` if all history would not be enough.
+            // This asks `reclaim` to shrink the history by that much. It is `None` if all history would not
+            // be enough.
             ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
         }
-        // Other calls end, so only the current (live) data and the history that stays limit what a retry can get.
+        // Other calls end, so only the current (live) data and the history that stays limit what a retry can
+        // get.
         let staying_bytes = self.core.live_bytes + if spares_history { self.core.history_bytes } else { 0 };
         let limit_bytes = ctx.call_bytes_max(staying_bytes).saturating_add(UNCOUNTED_BYTES);
         if charge.bytes > limit_bytes {
@@ -151,8 +160,8 @@ impl Quota {
 
     /// Whether the runs in progress could double and still fit the strictest limits, those for large calls.
     ///
-    /// Only then may a run let the leaders delay the release of its locks until they have another entry to replicate. That saves
-    /// messages, but the run keeps its charge meanwhile.
+    /// Only then may a run let the leaders delay the release of its locks until they have another entry to
+    /// replicate. That saves messages, but the run keeps its charge meanwhile.
     pub(super) fn is_half_free(&self, ctx: &Context) -> bool {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;

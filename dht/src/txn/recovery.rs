@@ -53,7 +53,8 @@ const STATUS_CHECK_DELAY: Duration = Duration::from_millis(3);
 const STATUS_CHECK_BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The time between two checks of a partition in which no request waits.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
-/// A transaction holds a lock for about this many round trips: two for its other locks, and two for its decision.
+/// A transaction holds a lock for about this many round trips: two for its other locks, and two for its
+/// decision.
 const LOCKED_ROUND_TRIPS: u32 = 4;
 
 /// The limits on a wait for a lock.
@@ -93,7 +94,8 @@ struct TrackedTx {
     backoff: Backoff,
     /// The earliest time for the next status check.
     next_check_at: Time,
-    /// Whether an abort has met its commit. The answer to an abort lacks the places, so a status check follows.
+    /// Whether an abort has met its commit. The answer to an abort lacks the places, so a status check
+    /// follows.
     lacks_places: bool,
 }
 
@@ -109,8 +111,8 @@ enum Blocked {
 }
 
 impl Blocked {
-    /// What waits for a holder, if anything. Each argument is `Some` if a request of that kind waits, and is `Some(true)` if that
-    /// request belongs to an older transaction.
+    /// What waits for a holder, if anything. Each argument is `Some` if a request of that kind waits, and is
+    /// `Some(true)` if that request belongs to an older transaction.
     fn most_urgent(read_is_older: Option<bool>, write_is_older: Option<bool>) -> Option<Blocked> {
         match (read_is_older, write_is_older) {
             (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTx),
@@ -134,8 +136,8 @@ impl TrackedTx {
         }
     }
 
-    /// Returns the abort or status check that is due for the holder `tx`, if any, and counts it as sent. Only one is pending at a
-    /// time.
+    /// Returns the abort or status check that is due for the holder `tx`, if any, and counts it as sent. Only
+    /// one is pending at a time.
     fn poll(
         &mut self,
         ctx: &mut Context,
@@ -148,7 +150,8 @@ impl TrackedTx {
             return None;
         }
         let blocking_for = self.blocking_since.map(|since| ctx.now.since(since));
-        // A holder that blocks a request first gets a short grace period, within which most holders finish by themselves.
+        // A holder that blocks a request first gets a short grace period, within which most holders finish by
+        // themselves.
         let is_grace_over = blocking_for.is_some_and(|time| time >= ctx.timeout(Timing::Wound));
         let operation = if core::mem::take(&mut self.lacks_places) {
             GatewayOp::TxStatus(tx)
@@ -156,12 +159,14 @@ impl TrackedTx {
             ctx.totals.stalled_aborts += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if is_grace_over && blocked == Some(Blocked::OlderTx) {
-            // The holder may in turn be waiting for the older transaction, so it is aborted to prevent a deadlock (wound-wait).
+            // The holder may in turn be waiting for the older transaction, so it is aborted to prevent a
+            // deadlock (wound-wait).
             ctx.totals.wounds += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if self.next_check_at <= ctx.now && (is_grace_over || blocked == Some(Blocked::Read)) {
-            // A read does not wait for the grace period, because even the status "pending" lets it go on. A write gains only
-            // if the holder is decided, and the coordinator then usually releases the lock sooner than a check could.
+            // A read does not wait for the grace period, because even the status "pending" lets it go on. A
+            // write gains only if the holder is decided, and the coordinator then usually releases the lock
+            // sooner than a check could.
             GatewayOp::TxStatus(tx)
         } else {
             return None;
@@ -196,7 +201,8 @@ pub(crate) struct TxRecovery {
     /// The partitions of the next survey.
     surveyed: PartitionSet,
     next_survey: Option<Time>,
-    /// The orphans that are being finished, each with the participants that have yet to answer, and its places.
+    /// The orphans that are being finished, each with the participants that have yet to answer, and its
+    /// places.
     orphans: BTreeMap<TxId, (BTreeSet<PartitionId>, Option<Places>)>,
     /// The timers for old commit ids.
     forgetting: Forgetting,
@@ -292,8 +298,8 @@ impl TxRecovery {
         }
     }
 
-    /// Does all that is due for the transactions of one partition, and updates its `holders`. Returns whether a request still
-    /// waits in it.
+    /// Does all that is due for the transactions of one partition, and updates its `holders`. Returns whether
+    /// a request still waits in it.
     fn check_partition(
         &mut self,
         ctx: &mut Context,
@@ -327,7 +333,8 @@ impl TxRecovery {
         id: PartitionId,
     ) {
         let Some(replica) = replicas.get(id) else { return };
-        // A transaction id consists of the decision partition, the coordinator's session there, and a number in that session.
+        // A transaction id consists of the decision partition, the coordinator's session there, and a number
+        // in that session.
         let committed = |(session, seq, decision): (Index, u64, &Decision)| match decision {
             Decision::Committed(participants) => {
                 Some((TxId { partition: id, session, seq }, participants.clone()))
@@ -349,7 +356,8 @@ impl TxRecovery {
         }
     }
 
-    /// Handles the result of a status check or of an abort, which was sent at `sent_at` for the locks of `tx` in partition `id`.
+    /// Handles the result of a status check or of an abort, which was sent at `sent_at` for the locks of `tx`
+    /// in partition `id`.
     pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
@@ -399,8 +407,8 @@ impl TxRecovery {
         result: &OperationResult,
     ) {
         let Some((participants, places)) = self.orphans.get_mut(&tx) else { return };
-        // This is retried without a deadline. If the decision were dropped first, this participant's write intents would count
-        // as aborted.
+        // This is retried without a deadline. If the decision were dropped first, this participant's write
+        // intents would count as aborted.
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
             return finish_orphan(ctx, gateway, tx, participant, places.clone());
         }
@@ -416,8 +424,8 @@ impl TxRecovery {
     }
 }
 
-/// Updates `holders` from the replica's locks, refuses the requests that have waited too long, and sends the status checks and
-/// aborts that are due.
+/// Updates `holders` from the replica's locks, refuses the requests that have waited too long, and sends the
+/// status checks and aborts that are due.
 fn check_holders(
     ctx: &mut Context,
     replica: &mut Partition,

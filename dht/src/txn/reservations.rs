@@ -28,26 +28,29 @@ use store::Key;
 use store::key::LISTING_FLAG;
 use store::transaction::once::CollectionPart;
 
-/// The *head start*: for each of its keys, a transaction counts as older by this time plus a round trip. It thereby precedes
-/// the smaller commits that are under way.
+/// The *head start*: for each of its keys, a transaction counts as older by this time plus a round trip. It
+/// thereby precedes the smaller commits that are under way.
 const HEAD_START: Duration = Duration::from_millis(3);
 /// The time in which a client is expected to commit, and the further time for each key.
 const TURN_DURATION: Duration = Duration::from_millis(200);
 const TURN_DURATION_PER_KEY: Duration = Duration::from_millis(1);
-/// A turn also allows for this many rounds of replication, each a round trip and a disk sync. It includes the wait for the
-/// transaction's other keys, during which a few other transactions commit.
+/// A turn also allows for this many rounds of replication, each a round trip and a disk sync. It includes the
+/// wait for the transaction's other keys, during which a few other transactions commit.
 const TURN_ROUNDS: u32 = 16;
-/// It also lasts for this many times the transaction's last run, which shows how slow its client and the nodes are.
+/// It also lasts for this many times the transaction's last run, which shows how slow its client and the
+/// nodes are.
 const TURN_RUNS: u32 = 2;
 /// A range of plain keys counts as this many keys, so that its head start exceeds that of any commit.
 const KEYS_PER_RANGE: usize = 16;
 
-/// The collection whose queues of prefixes serve the ranges of plain keys. No client can have one of this name.
+/// The collection whose queues of prefixes serve the ranges of plain keys. No client can have one of this
+/// name.
 pub(super) fn range_queues() -> Key {
     Key::new(LISTING_FLAG)
 }
 
-/// The turn of a call, or `None` if it reserves no keys. `clock_us` is its arrival by the coordinators' clock.
+/// The turn of a call, or `None` if it reserves no keys. `clock_us` is its arrival by the coordinators'
+/// clock.
 pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<Turn> {
     if request.reserved_keys.is_empty() && request.reserved_prefixes.is_empty() {
         return None;
@@ -57,15 +60,16 @@ pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<
     Some(Turn { started_us: request.log.trailer.started_us.unwrap_or(turn.started_us), ..turn })
 }
 
-/// The `Turn` that a transaction with this many keys and conflicts asks for in its first reservation: its age, which is its
-/// place in the queues, and the time after which a leader ends the turn by itself.
+/// The `Turn` that a transaction with this many keys and conflicts asks for in its first reservation: its
+/// age, which is its place in the queues, and the time after which a leader ends the turn by itself.
 pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, pace: Pace, clock_us: u64) -> Turn {
     let keys = u32::try_from(keys).unwrap_or(u32::MAX);
-    // Each key earns one head start after 1 or 2 conflicts, two after 3 conflicts, and so on. The second conflict earns nothing,
-    // because being overtaken is enough to cause it. If it did, each overtaken transaction would overtake others in turn.
+    // Each key earns one head start after 1 or 2 conflicts, two after 3 conflicts, and so on. The second
+    // conflict earns nothing, because being overtaken is enough to cause it. If it did, each overtaken
+    // transaction would overtake others in turn.
     let factor = conflicts.saturating_sub(1).max(1).saturating_mul(keys);
-    // `distance` is the round trip within which this node reaches half of the ring. The cap bounds how much older than its
-    // arrival a transaction can seem.
+    // `distance` is the round trip within which this node reaches half of the ring. The cap bounds how much
+    // older than its arrival a transaction can seem.
     let head_start = (HEAD_START + ctx.distance()).saturating_mul(factor).min(ctx.config.lock_age_max / 2);
     let started_us = clock_us.saturating_sub(u64::try_from(head_start.as_micros()).unwrap_or(0));
     // Only a durable node has a journal, which measures the syncs of its write-ahead log.
@@ -78,9 +82,9 @@ pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, pace: Pace, c
 
 /// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
 pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
-    // A transaction can have two sets of reservations, each under its own start time. Keys in a collection (a named set of keys
-    // in one partition) were reserved when the client fetched its *point*, a log position that makes the commit idempotent (see
-    // `points`). The point has the start time of those.
+    // A transaction can have two sets of reservations, each under its own start time. Keys in a collection (a
+    // named set of keys in one partition) were reserved when the client fetched its *point*, a log position
+    // that makes the commit idempotent (see `points`). The point has the start time of those.
     if let Some(point) = request.once.as_ref().and_then(|once| once.point)
         && let Some(started_us) = point.started_us
     {
@@ -88,7 +92,8 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
         let end = if is_writer { TurnEnd::Writer } else { TurnEnd::Reader };
         end_turn(ctx, gateway, started_us, [(point.partition, end)].into());
     }
-    // Plain keys, those outside collections, were reserved by an earlier call, whose age is in the log, or by this one.
+    // Plain keys, those outside collections, were reserved by an earlier call, whose age is in the log, or by
+    // this one.
     let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
     let Some(started_us) = started_us else { return };
     // The second list overwrites the first, so one written key makes it a writer in that partition.
@@ -106,8 +111,9 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     end_turn(ctx, gateway, started_us, ends);
 }
 
-/// Tells the leaders that the transaction with this start time has ended its turn. After a `Reader`, a leader lets more turns
-/// run at once, since readers do not conflict. After a `Writer`, it goes back to one at a time.
+/// Tells the leaders that the transaction with this start time has ended its turn. After a `Reader`, a leader
+/// lets more turns run at once, since readers do not conflict. After a `Writer`, it goes back to one at a
+/// time.
 pub(super) fn end_turn(
     ctx: &mut Context,
     gateway: &Gateway,

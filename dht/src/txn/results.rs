@@ -13,8 +13,8 @@ pub(super) fn applied(result: &OperationResult) -> Option<&CommandResult> {
     if let OperationResult::Answered(AttemptResult::Applied(answer)) = result { Some(answer) } else { None }
 }
 
-/// The failure to report for a transaction that is known not to be applied. That is why even an unknown outcome of this one
-/// operation becomes `Unavailable`.
+/// The failure to report for a transaction that is known not to be applied. That is why even an unknown
+/// outcome of this one operation becomes `Unavailable`.
 pub(super) fn not_applied(result: &OperationResult) -> Failure {
     match result {
         OperationResult::Unavailable(waited) | OperationResult::Unknown(waited) => {

@@ -24,9 +24,11 @@ use rand_core::Rng;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
-/// How long the status shows a replica that has diverged. It is repaired much sooner, but its cause may remain.
+/// How long the status shows a replica that has diverged. It is repaired much sooner, but its cause may
+/// remain.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
-/// For this long after a verdict, snapshots are taken only from its majority. Later, the partition may have other members.
+/// For this long after a verdict, snapshots are taken only from its majority. Later, the partition may have
+/// other members.
 const MAJORITY_ONLY_FOR: Duration = Duration::from_mins(1);
 /// How often a leader repeats its disputes.
 const DISPUTE_INTERVAL: Duration = Duration::from_secs(10);
@@ -69,8 +71,9 @@ fn live_nodes(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).filter(|n| can_compare(ctx, n.id)).collect()
 }
 
-/// Identifies a repair. A repair changes values without changing their versions, so an incremental backup needs this id to
-/// notice it. Every node derives the same id from the same verdict, and a verdict of another round gets another id.
+/// Identifies a repair. A repair changes values without changing their versions, so an incremental backup
+/// needs this id to notice it. Every node derives the same id from the same verdict, and a verdict of another
+/// round gets another id.
 fn repair_id(leader: NodeId, divergence: &Divergence) -> u64 {
     let mix = |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let comparison = [leader.0, u64::from(divergence.partition.0), divergence.round];
@@ -87,7 +90,8 @@ impl Alarms {
         nodes
     }
 
-    /// Records a leader's verdict, unless it is a duplicate. If it names this node's replica, discards that for a repair.
+    /// Records a leader's verdict, unless it is a duplicate. If it names this node's replica, discards that
+    /// for a repair.
     pub(super) fn on_verdict(
         &mut self,
         ctx: &mut Context,
@@ -136,14 +140,17 @@ impl Alarms {
         self.reports.iter().map(kept).collect()
     }
 
-    /// The node that this node asks for a snapshot of a partition. That is normally `proposed`, the one that it was about to ask.
+    /// The node that this node asks for a snapshot of a partition. That is normally `proposed`, the one that
+    /// it was about to ask.
     ///
-    /// If `proposed` is outside the majority of a recent verdict, it may have diverged without knowing that yet. Another live
-    /// member of that majority then takes its place. Returns `None` if this node is the only live member of the majority.
+    /// If `proposed` is outside the majority of a recent verdict, it may have diverged without knowing that
+    /// yet. Another live member of that majority then takes its place. Returns `None` if this node is the
+    /// only live member of the majority.
     ///
-    /// The request is redirected and not dropped, because it might never be repeated. A lagging follower asks for a snapshot
-    /// only when its leader prompts it, and proposes that leader. A repaired replica often leads again at once, and is still
-    /// outside the verdict's majority, so its followers' requests would all be dropped.
+    /// The request is redirected and not dropped, because it might never be repeated. A lagging follower asks
+    /// for a snapshot only when its leader prompts it, and proposes that leader. A repaired replica often
+    /// leads again at once, and is still outside the verdict's majority, so its followers' requests would all
+    /// be dropped.
     pub(crate) fn snapshot_source(
         &self,
         ctx: &mut Context,
@@ -208,8 +215,8 @@ impl Alarms {
         partitions: &PartitionSet,
     ) {
         if from != ctx.me.id {
-            // This drops the sender's earlier disputes, and adds its present ones. Both steps leave out the partitions that this
-            // node leads, for which only its own comparisons count.
+            // This drops the sender's earlier disputes, and adds its present ones. Both steps leave out the
+            // partitions that this node leads, for which only its own comparisons count.
             self.disputes.retain(|id, dispute| dispute.leader != from || leads(replicas, *id));
             let announced =
                 ctx.partitions.all().filter(|id| partitions.contains(*id) && !leads(replicas, *id));
@@ -217,10 +224,12 @@ impl Alarms {
         }
     }
 
-    /// Announces the disputes of the partitions that this node leads, and forgets those that no leader repeats.
+    /// Announces the disputes of the partitions that this node leads, and forgets those that no leader
+    /// repeats.
     ///
-    /// A former leader keeps announcing a dispute until its successor does, or until it expires here. Otherwise the other nodes
-    /// would forget it in between. A leader that knows of no dispute moves replicas as usual, which could drop the only good one.
+    /// A former leader keeps announcing a dispute until its successor does, or until it expires here.
+    /// Otherwise the other nodes would forget it in between. A leader that knows of no dispute moves replicas
+    /// as usual, which could drop the only good one.
     pub(super) fn maintain(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let mut own_disputes = PartitionSet::default();
         self.disputes.retain(|id, dispute| {
@@ -233,7 +242,8 @@ impl Alarms {
             }
             is_open
         });
-        // A change is announced at once. Open disputes are also repeated, so that they do not expire at the other nodes.
+        // A change is announced at once. Open disputes are also repeated, so that they do not expire at the
+        // other nodes.
         let is_repetition_due =
             !own_disputes.is_empty() && ctx.now.since(self.announced_at) >= DISPUTE_INTERVAL;
         if own_disputes != self.announced || is_repetition_due {
@@ -244,11 +254,11 @@ impl Alarms {
     }
 }
 
-/// The member from which this node's diverged replica is to be copied, preferably the leader. `None` means that the replica is
-/// kept, because the verdict is outdated or too few of its majority are alive.
+/// The member from which this node's diverged replica is to be copied, preferably the leader. `None` means
+/// that the replica is kept, because the verdict is outdated or too few of its majority are alive.
 ///
-/// A verdict is outdated once this replica has hashed a slice for a later round. That later comparison may count this replica
-/// in its majority, and repair another one from it.
+/// A verdict is outdated once this replica has hashed a slice for a later round. That later comparison may
+/// count this replica in its majority, and repair another one from it.
 fn repair_source(
     ctx: &Context,
     replicas: &Replicas,
@@ -256,7 +266,8 @@ fn repair_source(
     Verdict { divergence, is_chosen, .. }: &Verdict,
 ) -> Option<NodeRef> {
     let p = replicas.get(divergence.partition).filter(|p| !p.is_stopped)?;
-    // A replica keeps only the hash (digest) of its latest round, so a later round has replaced a missing one.
+    // A replica keeps only the hash (digest) of its latest round, so a later round has replaced a missing
+    // one.
     let is_outdated = p.hashing.digest(leader, divergence.round).is_none();
     if is_outdated {
         return None;
@@ -265,6 +276,7 @@ fn repair_source(
     let intact = p.log.members().nodes.iter().filter(is_intact);
     // `true` is the greater key, so this picks the leader if that is intact.
     let source = intact.clone().max_by_key(|n| n.id == leader)?;
-    // The majority must still be alive. If an operator has chosen the replicas to keep (`is_chosen`), one is enough.
+    // The majority must still be alive. If an operator has chosen the replicas to keep (`is_chosen`), one is
+    // enough.
     (*is_chosen || intact.count() >= p.log.members().quorum()).then_some(*source)
 }

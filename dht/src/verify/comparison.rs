@@ -20,7 +20,8 @@ use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeMap;
 use store::DigestCursor;
 
-/// A slice is repeated this often for a member that has not hashed it. The comparison then goes on without that member.
+/// A slice is repeated this often for a member that has not hashed it. The comparison then goes on without
+/// that member.
 const RETRIES_MAX: u32 = 4;
 /// Combines the hashes of slices. It is odd, so later slices that are equal never cancel a difference.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -37,8 +38,8 @@ pub(super) struct Comparison {
     pub(super) began: Time,
     /// Where the next slice begins.
     pub(super) cursor: Option<Box<DigestCursor>>,
-    /// Whether it began in the middle, where an interrupted comparison had stopped. If each new leader began at the first
-    /// slice, frequent elections could keep the last slices from ever being checked.
+    /// Whether it began in the middle, where an interrupted comparison had stopped. If each new leader began
+    /// at the first slice, frequent elections could keep the last slices from ever being checked.
     pub(super) is_resumed: bool,
     /// Whether a difference was seen, perhaps by the resumed comparison before this one.
     pub(super) is_suspect: bool,
@@ -59,7 +60,8 @@ struct Participant {
 }
 
 impl Comparison {
-    /// Begins a comparison of the live members, at the slice where this replica's hashing last stopped, if any.
+    /// Begins a comparison of the live members, at the slice where this replica's hashing last stopped, if
+    /// any.
     pub(super) fn new(ctx: &Context, p: &Partition) -> Comparison {
         let (members, cursor) = (p.log.members(), p.hashing.next_cursor());
         Comparison {
@@ -84,7 +86,8 @@ impl Comparison {
         }
     }
 
-    /// Starts again from the first slice, after a resumed comparison has reached the end. Only a complete pass can be judged.
+    /// Starts again from the first slice, after a resumed comparison has reached the end. Only a complete
+    /// pass can be judged.
     pub(super) fn restart(&mut self, ctx: &Context, p: &Partition) {
         *self = Comparison { is_suspect: self.is_suspect, ..Comparison::new(ctx, p) };
     }
@@ -93,7 +96,8 @@ impl Comparison {
         self.participants.iter().map(|participant| participant.node)
     }
 
-    /// Adds the members' hashes of the slice that ends before `next`. Returns false if the slice has to be repeated instead.
+    /// Adds the members' hashes of the slice that ends before `next`. Returns false if the slice has to be
+    /// repeated instead.
     pub(super) fn add(
         &mut self,
         round: u64,
@@ -104,7 +108,8 @@ impl Comparison {
             self.retries += 1;
             return false;
         }
-        // All have answered, or the retries are used up. A member without an answer drops out of the comparison.
+        // All have answered, or the retries are used up. A member without an answer drops out of the
+        // comparison.
         let mut first_hash = None;
         let mut differs = false;
         self.participants.retain_mut(|participant| {
@@ -138,7 +143,8 @@ impl Comparison {
 
     /// Starts to look for the items that differ, if some do.
     pub(super) fn begin_examination(&mut self, ctx: &Context) {
-        // One member of each group sends the list of its items. This node is preferred, because its list needs no network.
+        // One member of each group sends the list of its items. This node is preferred, because its list
+        // needs no network.
         let lister =
             |group: &Group| group.iter().map(|(node, _)| *node).max_by_key(|node| node.id == ctx.me.id);
         match self.groups().iter().map(lister).collect::<Option<Vec<_>>>() {

@@ -21,8 +21,9 @@ pub(crate) struct DiskChecks {
 }
 
 impl DiskChecks {
-    /// Returns the result of a pass that began at or after `since`. If there is none yet, it asks for one, unless a pass is
-    /// still running. On a stalled disk the pass may never end, so the answer is then `Unchecked` instead of `Pending`.
+    /// Returns the result of a pass that began at or after `since`. If there is none yet, it asks for one,
+    /// unless a pass is still running. On a stalled disk the pass may never end, so the answer is then
+    /// `Unchecked` instead of `Pending`.
     pub(super) fn demand(&mut self, ctx: &Context, since: Time) -> DiskCheck {
         if let Some((_, result)) = self.last.filter(|(began, _)| *began >= since) {
             return result;

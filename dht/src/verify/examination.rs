@@ -79,8 +79,8 @@ impl Examination {
             return false;
         };
         let Some(slice) = self.slices.pop_front() else { return true };
-        // Listings are limited in size, so a replica with an additional item ends its listing earlier than the others. Only the
-        // range that all listings cover is compared.
+        // Listings are limited in size, so a replica with an additional item ends its listing earlier than
+        // the others. Only the range that all listings cover is compared.
         let end = listings.iter().filter_map(|listing| listing.next.as_ref()).chain(&slice.until).min();
         for item in differences(&listings, end.map(|end| &**end)) {
             self.items_bytes += item.size_bytes();
@@ -115,7 +115,8 @@ fn differences(listings: &[&Listing], end: Option<&DigestCursor>) -> Vec<Differi
     all.into_iter().map(|(name, states)| reported(name, states)).collect()
 }
 
-/// An item for the report. Keys and values of the ring's own collection are blanked, because it has the users' credentials.
+/// An item for the report. Keys and values of the ring's own collection are blanked, because it has the
+/// users' credentials.
 fn reported(name: &DigestCursor, states: Vec<Option<&ItemState>>) -> DifferingItem {
     let mut item =
         DifferingItem { name: name.clone(), states: states.into_iter().map(Option::<&_>::cloned).collect() };

@@ -45,8 +45,8 @@ struct Choice {
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     choices: BTreeMap<PartitionId, Choice>,
-    /// The confirmations that have yet to be sent to each member. Each has a partition, and the number of the last request for
-    /// hashes (the *round*), by which the member recognises the comparison.
+    /// The confirmations that have yet to be sent to each member. Each has a partition, and the number of the
+    /// last request for hashes (the *round*), by which the member recognises the comparison.
     confirmations: BTreeMap<NodeRef, Vec<(PartitionId, u64)>>,
 }
 
@@ -66,10 +66,10 @@ impl Judge {
         }
     }
 
-    /// Judges a finished comparison, tells all nodes of any difference and verdict, and returns the partition's state.
-    /// `Pending` makes the leader compare it again, to check a repair or to continue a choice. `Incomplete` means that some
-    /// member is not known to agree, because it is down, behind or being repaired. `last` is the result of the previous
-    /// comparison.
+    /// Judges a finished comparison, tells all nodes of any difference and verdict, and returns the
+    /// partition's state. `Pending` makes the leader compare it again, to check a repair or to continue a
+    /// choice. `Incomplete` means that some member is not known to agree, because it is down, behind or being
+    /// repaired. `last` is the result of the previous comparison.
     pub(super) fn conclude(
         &mut self,
         ctx: &mut Context,
@@ -93,8 +93,8 @@ impl Judge {
         if groups.len() > 1 {
             Alarms::announce(ctx, &VerifyMessage::Report(report(p.id, comparison, &groups, replaced)));
         }
-        // Only a proof or a difference says anything about a dispute. If the replicas that answered agree but are not proven, a
-        // member that did not answer may still differ, so the state stays as it is.
+        // Only a proof or a difference says anything about a dispute. If the replicas that answered agree but
+        // are not proven, a member that did not answer may still differ, so the state stays as it is.
         if is_proven || groups.len() > 1 {
             // The dispute is open if the replicas that are kept still form several groups.
             let remaining = groups.iter().filter(|group| group.iter().any(|(n, _)| !replaced.contains(n)));
@@ -110,8 +110,8 @@ impl Judge {
         } else if groups.len() > 1 && !is_proven {
             ComparisonState::Disputed
         } else if verdict.is_some() && last != Some(ComparisonState::Pending) {
-            // Another comparison checks the repair, but only once: a replica that keeps diverging must not keep the leader from
-            // ending its pass over the partitions.
+            // Another comparison checks the repair, but only once: a replica that keeps diverging must not
+            // keep the leader from ending its pass over the partitions.
             ComparisonState::Pending
         } else if groups.first().is_some_and(|group| group.len() == members.nodes.len()) {
             ctx.totals.partitions_verified += 1;
@@ -134,7 +134,8 @@ impl Judge {
         }
     }
 
-    /// The verdict that replaces the next replica which differs from the operator's choice, if there is a choice.
+    /// The verdict that replaces the next replica which differs from the operator's choice, if there is a
+    /// choice.
     fn chosen_verdict(
         &mut self,
         ctx: &Context,
@@ -142,14 +143,14 @@ impl Judge {
         round: u64,
         groups: &[Group],
     ) -> Option<Verdict> {
-        // A live member that is in no group has sent no hashes. It may still be waiting for its snapshot from the previous
-        // step, so the choice stays as it is, and the next step waits (see the invariant).
+        // A live member that is in no group has sent no hashes. It may still be waiting for its snapshot from
+        // the previous step, so the choice stays as it is, and the next step waits (see the invariant).
         let is_missing = |n: &NodeRef| can_compare(ctx, n.id) && !groups.iter().any(|g| contains(g, n.id));
         if p.log.members().nodes.iter().any(is_missing) {
             return None;
         }
-        // The choice is put back only with a verdict. So it ends if its steps are used up, the chosen replica is in no group,
-        // or no replica differs from it.
+        // The choice is put back only with a verdict. So it ends if its steps are used up, the chosen replica
+        // is in no group, or no replica differs from it.
         let choice = self.choices.remove(&p.id).filter(|choice| choice.steps_left > 0)?;
         let kept = groups.iter().find(|group| contains(group, choice.node))?;
         let others = groups.iter().filter(|group| !contains(group, choice.node)).flatten();
@@ -158,9 +159,11 @@ impl Judge {
         let (until, steps_left) = (ctx.now + CHOICE_STEP_TIMEOUT, choice.steps_left - 1);
         self.choices.insert(p.id, Choice { until, steps_left, ..choice });
         Some(Verdict {
-            // `majority` names the replicas to keep and `minority` those to replace, whatever their numbers are.
+            // `majority` names the replicas to keep and `minority` those to replace, whatever their numbers
+            // are.
             divergence: Divergence { partition: p.id, round, majority: ids(kept), minority: vec![node] },
-            // A copy may only have inherited the damage, so it is replaced without being reported as the origin.
+            // A copy may only have inherited the damage, so it is replaced without being reported as the
+            // origin.
             blamed: Vec::from_iter((provenance == Provenance::Independent).then_some(node)),
             is_chosen: true,
         })
@@ -182,7 +185,8 @@ fn majority_verdict(partition: PartitionId, round: u64, groups: &[Group]) -> Opt
     })
 }
 
-/// What operators are shown of a difference: the groups, the replicas that are replaced, and the items that differ.
+/// What operators are shown of a difference: the groups, the replicas that are replaced, and the items that
+/// differ.
 fn report(
     partition: PartitionId,
     comparison: Comparison,

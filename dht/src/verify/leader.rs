@@ -33,10 +33,11 @@ use store::digest::Listing;
 const URGENT_PAUSE: Duration = Duration::from_millis(2);
 /// How long `URGENT_PAUSE` stays in use after its cause was last seen.
 const URGENT_FOR: Duration = Duration::from_secs(5);
-/// Between cycles, this node looks for newly led partitions at intervals of this many times `comparison_pause`.
+/// Between cycles, this node looks for newly led partitions at intervals of this many times
+/// `comparison_pause`.
 const IDLE_PAUSES: u32 = 10;
-/// The size limit of a request with several slices. It is small, because the request shares a queue with urgent control
-/// messages.
+/// The size limit of a request with several slices. It is small, because the request shares a queue with
+/// urgent control messages.
 const REQUEST_BYTES_MAX: usize = 2 << 10;
 
 /// The open round. It collects either hashes or listings.
@@ -126,8 +127,9 @@ pub(super) struct Comparisons {
 }
 
 impl Comparisons {
-    /// The result of the partition's last comparison, or `Pending` if that began before `since` or had other members. A new
-    /// member is a copy that counts as evidence only after a comparison, so it should not wait for the next cycle.
+    /// The result of the partition's last comparison, or `Pending` if that began before `since` or had other
+    /// members. A new member is a copy that counts as evidence only after a comparison, so it should not wait
+    /// for the next cycle.
     fn state_since(&self, p: &Partition, since: Time) -> ComparisonState {
         self.results
             .get(&p.id)
@@ -135,16 +137,16 @@ impl Comparisons {
             .map_or(ComparisonState::Pending, |result| result.state)
     }
 
-    /// Serves an operator's `kvnode verify`, which calls this repeatedly. Hurries to compare every partition whose last
-    /// comparison began before `since`, and returns the state of each.
+    /// Serves an operator's `kvnode verify`, which calls this repeatedly. Hurries to compare every partition
+    /// whose last comparison began before `since`, and returns the state of each.
     pub(super) fn demand(
         &mut self,
         ctx: &Context,
         replicas: &Replicas,
         since: Time,
     ) -> Vec<(PartitionId, ComparisonState)> {
-        // Start at once, unless a round is open or a cycle already serves this demand. Otherwise each repeated call would cut
-        // short the pause between two rounds.
+        // Start at once, unless a round is open or a cycle already serves this demand. Otherwise each
+        // repeated call would cut short the pause between two rounds.
         if self.round.is_none() && (since > self.cycle_began || self.running.is_empty()) {
             self.due = Some(ctx.now);
         }
@@ -153,8 +155,9 @@ impl Comparisons {
         replicas.iter().filter(|p| p.log.is_serving()).map(|p| (p.id, self.state_since(p, since))).collect()
     }
 
-    /// Notes that an operator has chosen to keep the replica of `node` in a disputed partition, and has that compared again.
-    /// Every member notes the choice, because leadership may move to a replica as soon as it is replaced.
+    /// Notes that an operator has chosen to keep the replica of `node` in a disputed partition, and has that
+    /// compared again. Every member notes the choice, because leadership may move to a replica as soon as it
+    /// is replaced.
     pub(super) fn on_choice(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId, node: NodeId) {
         if let Some(p) = replicas.get(id) {
             self.judge.choose(ctx, p, node);
@@ -162,7 +165,8 @@ impl Comparisons {
         }
     }
 
-    /// Handles a member's hashes, which are in the order of its request. `dependent` lists the replicas that may be copies.
+    /// Handles a member's hashes, which are in the order of its request. `dependent` lists the replicas that
+    /// may be copies.
     pub(super) fn on_hashes(
         &mut self,
         ctx: &Context,
@@ -189,8 +193,8 @@ impl Comparisons {
         }
     }
 
-    /// Marks a member as having answered. Returns the round and the partitions of its request, or `None` if the answer is late
-    /// or a duplicate.
+    /// Marks a member as having answered. Returns the round and the partitions of its request, or `None` if
+    /// the answer is late or a duplicate.
     fn on_answer(
         &mut self,
         ctx: &Context,
@@ -206,7 +210,8 @@ impl Comparisons {
         Some((round, asked))
     }
 
-    /// Takes the next step when it is due: ends the open round, or else begins another round, or else another cycle.
+    /// Takes the next step when it is due: ends the open round, or else begins another round, or else another
+    /// cycle.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) {
         let pause = ctx.config.comparison_pause;
         if ctx.now < *self.due.get_or_insert(ctx.now + pause * IDLE_PAUSES) {
@@ -237,8 +242,8 @@ impl Comparisons {
         self.due
     }
 
-    /// Asks for the next slices of the partitions that are due, until the round has about one slice's worth of data. Returns
-    /// false if the cycle is complete.
+    /// Asks for the next slices of the partitions that are due, until the round has about one slice's worth
+    /// of data. Returns false if the cycle is complete.
     fn begin_round(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) -> bool {
         let last_asked = self.last_asked;
         let led = || replicas.iter().filter(|p| p.log.is_serving());
@@ -252,7 +257,8 @@ impl Comparisons {
                 continue;
             }
             let comparison = self.running.entry(p.id).or_insert_with(|| Comparison::new(ctx, p));
-            // The *participants* are the members that have hashed every slice so far. One alone has nothing to be compared with.
+            // The *participants* are the members that have hashed every slice so far. One alone has nothing
+            // to be compared with.
             if comparison.participants().len() < 2 {
                 self.conclude(ctx, alarms, p);
                 continue;
@@ -314,8 +320,8 @@ impl Comparisons {
         if !is_slice_done {
             return false;
         }
-        // `is_suspect` means that hashes have differed, so a replica should be repaired soon. In a known dispute, hurrying would
-        // repair nothing.
+        // `is_suspect` means that hashes have differed, so a replica should be repaired soon. In a known
+        // dispute, hurrying would repair nothing.
         if comparison.is_suspect && !alarms.is_disputed(p.id) {
             self.urgent_until = ctx.now + URGENT_FOR;
         }
@@ -323,13 +329,15 @@ impl Comparisons {
         if comparison.cursor.is_some() {
             return true;
         }
-        // A resumed comparison began in the middle, where an earlier leader had stopped. Only a pass over the whole state can be
-        // judged, so it starts again from the first slice, unless all members have dropped out.
+        // A resumed comparison began in the middle, where an earlier leader had stopped. Only a pass over the
+        // whole state can be judged, so it starts again from the first slice, unless all members have dropped
+        // out.
         if comparison.is_resumed && comparison.participants().len() > 0 {
             comparison.restart(ctx, p);
             return true;
         }
-        // All hashes are in. The items that differ are listed before the verdict, because a repair destroys that evidence.
+        // All hashes are in. The items that differ are listed before the verdict, because a repair destroys
+        // that evidence.
         if comparison.examination.listers.is_empty() {
             comparison.begin_examination(ctx);
         }
@@ -357,8 +365,8 @@ fn led_replica(replicas: &Replicas, id: PartitionId) -> Option<&Partition> {
 
 /// Adds a round's hashes to the comparison of `p`. Returns false if the slice has to be repeated.
 fn add_hashes(ctx: &Context, p: &Partition, comparison: &mut Comparison, round: &ComparisonRound) -> bool {
-    // This node hashes the slice too, and its *digest* has the hash and the slice's end. Only that says where the next slice
-    // begins, so no hash counts without it.
+    // This node hashes the slice too, and its *digest* has the hash and the slice's end. Only that says where
+    // the next slice begins, so no hash counts without it.
     let own = p.hashing.digest(ctx.me.id, round.id);
     let next = own.and_then(|digest| digest.next.clone());
     let answer_of =
@@ -366,7 +374,8 @@ fn add_hashes(ctx: &Context, p: &Partition, comparison: &mut Comparison, round: 
     comparison.add(round.id, next, answer_of)
 }
 
-/// Adds a round's listings to the examination. Returns false if one is missing, unless the examination has given up on it.
+/// Adds a round's listings to the examination. Returns false if one is missing, unless the examination has
+/// given up on it.
 fn add_listings(comparison: &mut Comparison, round: &ComparisonRound) -> bool {
     let has_all_listings = comparison.examination.add(&round.listings);
     let is_examination_over = comparison.examination.next_cursor().is_none();

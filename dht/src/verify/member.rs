@@ -71,7 +71,8 @@ impl SliceRequest {
     fn hashes(&self, replicas: &Replicas) -> VerifyMessage {
         let (round, asked) = (self.round, self.partitions.iter().map(|id| replicas.get(*id)));
         let hashes = asked.clone().map(|p| Some(p?.hashing.digest(self.leader.id, round)?.hash)).collect();
-        // A copy of another replica agrees with its source whether or not that is right, so the leader must know of it.
+        // A copy of another replica agrees with its source whether or not that is right, so the leader must
+        // know of it.
         let dependent = asked.flatten().filter(|p| p.provenance != Provenance::Independent);
         VerifyMessage::WitnessedHashes {
             round,
@@ -81,8 +82,8 @@ impl SliceRequest {
     }
 }
 
-/// Handles a leader's verdict that these replicas agreed in a comparison, which ended in the given round. They count as
-/// witnesses from now on, and the node stores that.
+/// Handles a leader's verdict that these replicas agreed in a comparison, which ended in the given round.
+/// They count as witnesses from now on, and the node stores that.
 pub(super) fn on_confirmed(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -151,7 +152,8 @@ impl SliceRequests {
         self.0.get(&leader).is_some_and(|open| open.round >= round)
     }
 
-    /// Answers a request at once, or keeps it. It replaces the leader's previous request, whose round has ended.
+    /// Answers a request at once, or keeps it. It replaces the leader's previous request, whose round has
+    /// ended.
     fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut request: SliceRequest) {
         self.0.remove(&request.leader.id);
         if !request.try_answer(ctx, replicas) {

@@ -16,18 +16,19 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Reports(VecDeque<(Time, DifferenceReport)>);
 
 impl Reports {
-    /// Adds a report, and drops older ones to stay within the size limit. A dispute is reported again by every comparison of
-    /// its partition, so only the latest report on it is kept.
+    /// Adds a report, and drops older ones to stay within the size limit. A dispute is reported again by
+    /// every comparison of its partition, so only the latest report on it is kept.
     pub(super) fn add(&mut self, now: Time, report: DifferenceReport) {
-        // Of this partition's earlier reports, only those on discarded replicas stay, unless the new one is a duplicate.
+        // Of this partition's earlier reports, only those on discarded replicas stay, unless the new one is a
+        // duplicate.
         self.0.retain(|(_, kept)| {
             kept.partition != report.partition || (kept.has_discarded() && *kept != report)
         });
         self.0.push_back((now, report));
         let mut bytes: usize = self.0.iter().map(|(_, kept)| kept.size_bytes()).sum();
         while bytes > KEPT_BYTES_MAX {
-            // A repair's report is the only evidence left of the discarded replica. So the oldest dispute is dropped first, not
-            // counting the new report, and the oldest repair only if there is none.
+            // A repair's report is the only evidence left of the discarded replica. So the oldest dispute is
+            // dropped first, not counting the new report, and the oldest repair only if there is none.
             let older = self.0.len() - 1;
             let first = self.0.iter().take(older).position(|(_, kept)| !kept.has_discarded()).unwrap_or(0);
             bytes -= self.0.remove(first).map_or(bytes, |(_, dropped)| dropped.size_bytes());

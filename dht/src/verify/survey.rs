@@ -42,7 +42,8 @@ pub(super) struct VerifySurveys {
 }
 
 impl VerifySurveys {
-    /// When this node first heard of a run, which is `now` for a new one. Only checks that began since then count for the run.
+    /// When this node first heard of a run, which is `now` for a new one. Only checks that began since then
+    /// count for the run.
     pub(super) fn start_of(&mut self, now: Time, run: u64) -> Time {
         if let Some((_, began)) = self.runs.iter().find(|(known, _)| *known == run) {
             return *began;
@@ -80,7 +81,8 @@ impl VerifySurveys {
         }
     }
 
-    /// Records how far a node has come in comparing the partitions that it leads. The last answer makes the reply due.
+    /// Records how far a node has come in comparing the partitions that it leads. The last answer makes the
+    /// reply due.
     pub(super) fn on_progress(
         &mut self,
         ctx: &Context,
@@ -90,8 +92,8 @@ impl VerifySurveys {
     ) {
         let Some(survey) = self.open.get_mut(&survey) else { return };
         for (id, state) in states {
-            // A deposed leader may still report the partition, but only as incomplete, because its former followers send it no
-            // hashes. So another node's report replaces that state.
+            // A deposed leader may still report the partition, but only as incomplete, because its former
+            // followers send it no hashes. So another node's report replaces that state.
             if let Some(known @ (None | Some(ComparisonState::Incomplete))) =
                 survey.states.get_mut(id.index())
             {
@@ -104,7 +106,8 @@ impl VerifySurveys {
         }
     }
 
-    /// Replies to the surveys that are due, and adds the replicas that were found to have diverged since their run began.
+    /// Replies to the surveys that are due, and adds the replicas that were found to have diverged since
+    /// their run began.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, alarms: &Alarms) {
         let now = ctx.now;
         for (_, VerifySurvey { id, run, run_began, states, disks, .. }) in

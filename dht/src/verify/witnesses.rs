@@ -26,11 +26,14 @@ pub(super) fn contains(group: &Group, id: NodeId) -> bool {
     group.iter().any(|(node, _)| node.id == id)
 }
 
-/// The number of a group's witnesses, which is at least one. Each independent member is one. A copy depends on its source:
+/// The number of a group's witnesses, which is at least one. Each independent member is one. A copy depends
+/// on its source:
 ///
 /// - The source is independent and in this group: the two count once.
-/// - The source is independent and in another group: one of the two has changed since the copy was made, so the copy counts.
-/// - The source is not known to be independent: it may itself be a copy of a replica in this group, so the copy does not count.
+/// - The source is independent and in another group: one of the two has changed since the copy was made, so
+///   the copy counts.
+/// - The source is not known to be independent: it may itself be a copy of a replica in this group, so the
+///   copy does not count.
 fn witnesses(group: &Group, all: &[Group]) -> usize {
     let is_independent =
         |id| all.iter().flatten().any(|(node, from)| node.id == id && *from == Provenance::Independent);
@@ -42,16 +45,16 @@ fn witnesses(group: &Group, all: &[Group]) -> usize {
     origins.collect::<BTreeSet<_>>().len().max(1)
 }
 
-/// Whether the first group, which is the largest, is known to be right: it is a quorum with more witnesses than any other
-/// group, or it has all `members` of the partition, so that no replica can contradict it.
+/// Whether the first group, which is the largest, is known to be right: it is a quorum with more witnesses
+/// than any other group, or it has all `members` of the partition, so that no replica can contradict it.
 pub(super) fn is_first_proven(groups: &[Group], members: usize, quorum: usize) -> bool {
     let Some((first, others)) = groups.split_first() else { return false };
     let witnesses_against = others.iter().map(|group| witnesses(group, groups)).max().unwrap_or(1);
     first.len() == members || (first.len() >= quorum && witnesses(first, groups) > witnesses_against)
 }
 
-/// The members of a wrong group at which its damage may have begun: its independent replicas or, if it has none, those that are
-/// not known to be copies of another member of the group.
+/// The members of a wrong group at which its damage may have begun: its independent replicas or, if it has
+/// none, those that are not known to be copies of another member of the group.
 pub(super) fn origins_of_damage(group: &Group) -> impl Iterator<Item = NodeRef> {
     let has_independent = group.iter().any(|(_, provenance)| *provenance == Provenance::Independent);
     let is_origin = move |provenance| match provenance {

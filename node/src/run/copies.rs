@@ -31,8 +31,8 @@ const LATER_DUPLICATE_WAIT: Duration = Duration::from_secs(3);
 /// Handshakes that are further apart than this may be with different processes.
 const DUPLICATE_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
-/// Whether the directory of the node `id` is to be emptied, so that the process starts as a new node. Fails if it has
-/// data and a duplicate serves.
+/// Whether the directory of the node `id` is to be emptied, so that the process starts as a new node. Fails
+/// if it has data and a duplicate serves.
 pub(super) async fn needs_new_id(
     id: NodeId,
     replay: &Replay,

@@ -143,7 +143,8 @@ impl NodeProcess {
     fn on_joined(&mut self, ring: RingId, is_creator: bool, is_held: bool) {
         self.denied = None;
         self.joined.send_replace(true);
-        // A held node reports this too. Otherwise systemd would keep restarting it while it waits for the other members.
+        // A held node reports this too. Otherwise systemd would keep restarting it while it waits for the
+        // other members.
         notify::send_state(&notify::ready(self.client_addr_here));
         self.held_in = is_held.then_some(ring);
         if !is_held {

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 /// A node that cannot serve after this time accepts clients anyway, so that probes and `status` can tell why.
 const CLOSED_MAX: Duration = Duration::from_secs(5);
 
-/// Returns a token that is cancelled when clients are to be accepted. That is at once, or with `wait_until_serving` when
-/// `serving` completes, the node shuts down or [`CLOSED_MAX`] has passed.
+/// Returns a token that is cancelled when clients are to be accepted. That is at once, or with
+/// `wait_until_serving` when `serving` completes, the node shuts down or [`CLOSED_MAX`] has passed.
 pub(super) fn open(
     wait_until_serving: bool,
     serving: impl Future<Output = ()> + Send + 'static,

@@ -119,7 +119,8 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     }
 }
 
-/// Looks only if that can decide whether a new ring is closed, so that a silent destination delays no member's restart.
+/// Looks only if that can decide whether a new ring is closed, so that a silent destination delays no
+/// member's restart.
 async fn look_for_backups(dir: Option<&DataDir>, setup: &Setup) -> FormerBackups {
     let Some(backup) = &setup.settings.backup else { return FormerBackups::Absent };
     let is_member =

@@ -131,7 +131,8 @@ impl Repair {
                     format!("the ring does not know node {}, so it may be another ring", self.id)
                 }
                 Ok(RemoveOutcome::IsLive(node)) => {
-                    // Until the failure detector has had its time, the live node may be this process before its restart.
+                    // Until the failure detector has had its time, the live node may be this process before
+                    // its restart.
                     if self.is_copy && live_since.get_or_insert_with(Instant::now).elapsed() > 3 * dead_after
                     {
                         return info!(%node, "the node that this directory was copied from is running, and stays a member");

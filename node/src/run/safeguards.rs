@@ -38,7 +38,8 @@ fn flags(safeguard: Safeguard) -> &'static str {
     }
 }
 
-/// Records the safeguards of this start. A failure only logs a warning, because a node with a full disk must still start.
+/// Records the safeguards of this start. A failure only logs a warning, because a node with a full disk must
+/// still start.
 pub(super) fn remember(dir: &DataDir, settings: &Settings) {
     for safeguard in &settings.safeguards {
         if let Err(error) = dir.add_safeguard(safeguard.name()) {

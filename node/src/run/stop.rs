@@ -28,7 +28,8 @@ use tracing::{error, info, warn};
 
 /// Timeout for the status request that precedes leaving.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a node that has left still answers messages in flight, beyond the round trip that peers need to learn of it.
+/// How long a node that has left still answers messages in flight, beyond the round trip that peers need to
+/// learn of it.
 const LINGER: Duration = Duration::from_millis(250);
 /// A longer round trip is that of a member that was paused.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
@@ -40,7 +41,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
 /// Within this after the first signal the process ends, unless a partition needs the node for longer.
 const PROMPT_EXIT: Duration = Duration::from_millis(9600);
-/// Otherwise it ends within this after the handover. A durable node's core gets as much time beyond `--stop-timeout` to reply.
+/// Otherwise it ends within this after the handover. A durable node's core gets as much time beyond
+/// `--stop-timeout` to reply.
 const LATE_EXIT: Duration = Duration::from_secs(2);
 /// Client calls in flight get at least this long, even after those times.
 const DRAIN_MIN: Duration = Duration::from_millis(100);
@@ -291,7 +293,8 @@ async fn stop_at_once(handle: &NodeHandle) -> Result<Reply, HandleError> {
     tokio::join!(handle.request(Request::Stop), handle.request(Request::Stop)).0
 }
 
-/// Completes on a durable node when no partition has a quorum, as when the whole ring stops. Calls in flight cannot finish then.
+/// Completes on a durable node when no partition has a quorum, as when the whole ring stops. Calls in flight
+/// cannot finish then.
 async fn quorum_lost(handle: &NodeHandle, is_durable: bool) {
     if !is_durable {
         return pending().await;

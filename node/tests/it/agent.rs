@@ -214,7 +214,8 @@ fn an_agent_serves_while_its_engine_is_missing() {
     agent.call("PUT", "session/create", &json!({}));
 }
 
-/// A proxy that closes a connection instead of passing on the next `true`, with which a write is acknowledged.
+/// A proxy that closes a connection instead of passing on the next `true`, with which a write is
+/// acknowledged.
 fn losing_one_acknowledgement(node: &Node) -> SocketAddr {
     let (listener, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), node.client_addr());
     let (address, is_armed) = (listener.local_addr().unwrap(), Arc::new(AtomicBool::new(true)));

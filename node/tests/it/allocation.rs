@@ -16,7 +16,8 @@ fn check(name: &str, case: &str, input: &[u8]) {
     assert!(peak <= bound, "{name}, {case}: {} bytes allocate {peak}, the bound is {bound}", input.len());
 }
 
-/// The repeated part at each length. Then the same, padded so that the budget accepts it: that checks the estimates.
+/// The repeated part at each length. Then the same, padded so that the budget accepts it: that checks the
+/// estimates.
 fn repeated(part: &[u8]) -> impl Iterator<Item = (Vec<u8>, usize)> {
     let padded =
         [2, 4, 8, 16, 32].map(|factor| (part.repeat((32 << 10) / part.len()), (32 << 10) * (factor - 1)));
@@ -131,7 +132,8 @@ fn logs_values_and_peer_messages_allocate_within_the_bound() {
         let txn = Txn { success: vec![Op::Txn(Box::default()); bytes / 4], ..Txn::default() };
         check("messages", "a wide transaction", &attempt(txn));
     }
-    // The encoding of a transaction that contains itself, after that of a message which ends in a transaction.
+    // The encoding of a transaction that contains itself, after that of a message which ends in a
+    // transaction.
     let mut endless = attempt(Txn::default());
     endless.truncate(endless.len() - 3);
     endless.extend([0, 1, 3].repeat(1 << 18));

@@ -1,4 +1,5 @@
-//! What connections buffer counts towards `--max-memory`, and a response that does not fit is refused with an error status.
+//! What connections buffer counts towards `--max-memory`, and a response that does not fit is refused with an
+//! error status.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::folder::{Folder, run};

@@ -1,4 +1,5 @@
-//! `Calls.Exchange`, the stream that carries a client's unary calls: the node's side, through the generated client.
+//! `Calls.Exchange`, the stream that carries a client's unary calls: the node's side, through the generated
+//! client.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests fail by panicking")]
 
 mod rust_client;

@@ -1,4 +1,5 @@
-//! Clients and certificates made by other tools: what is accepted, and the cause that is named for what is not.
+//! Clients and certificates made by other tools: what is accepted, and the cause that is named for what is
+//! not.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::folder::{ExitAndOutput, Folder, curl, run};

@@ -22,7 +22,8 @@ async fn stored(kv: &Client, kind: Option<&str>, key: &str) -> Option<Value> {
     kv.keys(kind).get(key).await.unwrap().map(|entry| entry.value)
 }
 
-/// Adds 1 to `sum/n` and runs `rest`. During the first run, another client adds 10. Returns the number of runs.
+/// Adds 1 to `sum/n` and runs `rest`. During the first run, another client adds 10. Returns the number of
+/// runs.
 async fn runs_beside_a_writer<A>(kv: &Client, kind: Option<&str>, rest: impl Fn(Transaction) -> A) -> u32
 where
     A: Future<Output = Result<(), Error>>,

@@ -38,7 +38,8 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
             let (a, b) = (format!("a/{n}"), format!("a/{n}/b"));
             let edit =
                 || Edit::new().put(&a, &Value::int(n)).put(&b, &Value::int(n)).put("other", &Value::int(n));
-            // A write whose response was lost with the leader may have been applied, so it reaches the watch too.
+            // A write whose response was lost with the leader may have been applied, so it reaches the watch
+            // too.
             while let Err(e) = jobs.edit(edit()).await {
                 assert!(!matches!(e, Error::Rejected(_)), "{e}");
             }

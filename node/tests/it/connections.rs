@@ -114,7 +114,8 @@ fn any_authority_is_accepted() {
     let from_grpcio = literal(b"\x40\x0a:authority", "a:8000,b:8000");
     for field in [from_go, from_grpcio, literal(&[0x41], "/run/kvnode.sock")] {
         let mut socket = http2::send(node.ip(), &http2::preface());
-        // The literal, a reference to its entry in the dynamic table, and the literal again as after an eviction.
+        // The literal, a reference to its entry in the dynamic table, and the literal again as after an
+        // eviction.
         for (stream, authority) in [(1, &field[..]), (3, &[0x80 | 62]), (5, &field)] {
             let call = [http2::call_with(stream, PUT, authority), http2::message(stream, END_STREAM, &put())];
             socket.write_all(&call.concat()).unwrap();
@@ -185,7 +186,8 @@ const WATCHES: [(&str, &str); 3] = [
     ("/v3/watch", r#"{"create_request":{"key":"aw=="}}"#),
 ];
 
-/// Reads a watch's response up to its first message. With nothing unread, closing the socket looks like a half-close.
+/// Reads a watch's response up to its first message. With nothing unread, closing the socket looks like a
+/// half-close.
 fn read_start(socket: &mut TcpStream) -> String {
     let (mut text, mut buffer) = (String::new(), [0; 4096]);
     while !text.contains('}') {

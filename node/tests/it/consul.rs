@@ -1,4 +1,5 @@
-//! Consul's API on a real node: blocking queries, tokens and errors. `tests/e2e/suite/consul` compares it with Consul.
+//! Consul's API on a real node: blocking queries, tokens and errors. `tests/e2e/suite/consul` compares it
+//! with Consul.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod checks;
@@ -147,8 +148,8 @@ fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
     let folder = Folder::new("consul-restart");
     let ring = folder.durable_nodes(&addresses::<3>());
     let [first, second, third] = ring.start_nodes().unwrap().try_into().unwrap();
-    // Each write now needs the first node's vote, with which it logs the decisions before it. The catalog needs both collections,
-    // and in a new ring a replica that has logged no decision answers no stale read.
+    // Each write now needs the first node's vote, with which it logs the decisions before it. The catalog
+    // needs both collections, and in a new ring a replica that has logged no decision answers no stale read.
     drop(second);
     for (key, port) in [("web/10.2.1.7:80", 1), ("other", 2), ("another", 3)] {
         wait("it is written", || first.run_cli(&["put", key, "", "--collection", "services"]).0 == Some(0));

@@ -14,10 +14,12 @@ use tokio::time::Instant;
 
 /// The commits of each crowd. In the larger one, every client commits twice.
 const COMMITS: u64 = 2000;
-/// The clients share this many connections to each node, because a process may not have a thousand files open.
+/// The clients share this many connections to each node, because a process may not have a thousand files
+/// open.
 const CONNECTIONS: usize = 16;
 
-/// Has each client increment a key for its share of [`COMMITS`]. Returns the commits per second, and the runs per commit.
+/// Has each client increment a key for its share of [`COMMITS`]. Returns the commits per second, and the runs
+/// per commit.
 async fn crowd(connections: &[Client], collection: Option<&'static str>, clients: u64) -> (u128, u64) {
     let (key, each, began) = (format!("crowd/{clients}"), COMMITS / clients, Instant::now());
     let (runs, mut tasks) = (Arc::new(AtomicU64::new(0)), tokio::task::JoinSet::new());

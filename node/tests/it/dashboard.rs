@@ -430,7 +430,8 @@ fn in_an_outage_the_shares_stay_with_the_nodes_that_hold_the_replicas() {
         if is_settled { Ok(all[0].clone()) } else { Err(format!("{all:?}")) }
     });
     nodes[0].wait_fully_replicated().unwrap();
-    // A node learns the members of the partitions that it does not hold by gossip, and records them once a second.
+    // A node learns the members of the partitions that it does not hold by gossip, and records them once a
+    // second.
     std::thread::sleep(std::time::Duration::from_secs(2));
     nodes[1..].iter().for_each(|node| node.signal("STOP").unwrap());
     launch::wait("the others are declared dead", || {

@@ -1,4 +1,5 @@
-//! Checks the manual's table of what each feature does in a full ring and without a quorum, through every protocol that has the feature.
+//! Checks the manual's table of what each feature does in a full ring and without a quorum, through every
+//! protocol that has the feature.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod calls;

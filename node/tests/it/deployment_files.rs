@@ -1,4 +1,5 @@
-//! The files and commands that deploy a node give it the time to stop, use its volume, and publish no port by accident.
+//! The files and commands that deploy a node give it the time to stop, use its volume, and publish no port by
+//! accident.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::networks::isolated;
@@ -48,7 +49,8 @@ fn docker_options(text: &str) -> Vec<String> {
     text.lines().filter_map(options).collect()
 }
 
-/// The seconds from the signal to the kill, for each way in which a file starts a node. Without a setting, it is the platform's default.
+/// The seconds from the signal to the kill, for each way in which a file starts a node. Without a setting, it
+/// is the platform's default.
 fn grace_periods(path: &str, text: &str) -> Vec<u64> {
     let shortest =
         |text: &str, setting: &str, default: u64| seconds(text, setting).into_iter().min().unwrap_or(default);

@@ -32,7 +32,8 @@ async fn balances(kv: &Client) -> Vec<i64> {
     entries.into_iter().map(|entry| entry.map_or(0, |entry| number(entry.value))).collect()
 }
 
-/// Each client moves 1 from `a` to another account again and again: half of them in one call, and half with reads.
+/// Each client moves 1 from `a` to another account again and again: half of them in one call, and half with
+/// reads.
 fn start_transfers(kv: &Client) -> JoinSet<()> {
     let transfers = |client: usize| {
         let (kv, to) = (kv.clone(), ACCOUNTS[1 + client % 3]);

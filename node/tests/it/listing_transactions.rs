@@ -125,7 +125,8 @@ async fn a_transaction_commits_in_a_few_runs_beside_steady_writers_of_its_range(
 async fn a_backup_during_such_transactions_has_the_first_of_them_and_each_whole() {
     let (ring, folder) = (launch::ring::<3>(), Folder::new("listing-backup"));
     let (kv, is_over) = (&connect(&ring).await, &AtomicBool::new(false));
-    // Each transaction numbers its keys by the count, so any state has the numbers from 0 on, under both prefixes.
+    // Each transaction numbers its keys by the count, so any state has the numbers from 0 on, under both
+    // prefixes.
     let append = || async move {
         while !is_over.load(Ordering::Relaxed) {
             let body = |tx: Transaction| async move {

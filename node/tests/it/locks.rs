@@ -10,7 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-/// Starts a child, a child in its own session and an orphaned daemon, which all ignore SIGTERM. Then it waits for input.
+/// Starts a child, a child in its own session and an orphaned daemon, which all ignore SIGTERM. Then it waits
+/// for input.
 const TREE: &str = r#"
 work='trap "" TERM; echo $$ >> pids; exec sleep 40'
 sh -c "$work" &
@@ -143,7 +144,8 @@ fn a_waiter_loses_its_place_if_the_ring_is_recreated_just_before_its_watch() {
     assert!(waiter.exit_code() != Some(0) && waiter.output().contains("KV-COL-003"));
 }
 
-/// Relays a connection until the client sends `text`. Then it cancels `seen`, and the server does not get that request.
+/// Relays a connection until the client sends `text`. Then it cancels `seen`, and the server does not get
+/// that request.
 async fn relay_until(mut client: TcpStream, mut server: TcpStream, text: &str, seen: &CancellationToken) {
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
         (client.split(), server.split());
@@ -214,8 +216,8 @@ fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOn
     late_waiter.await_output("started");
 }
 
-/// The paused node is likely to lead one of the collections. The TTL leaves time for the election, which takes seconds in an
-/// unoptimised build on a busy machine.
+/// The paused node is likely to lead one of the collections. The TTL leaves time for the election, which
+/// takes seconds in an unoptimised build on a busy machine.
 #[test]
 #[ignore = "slow"]
 fn holders_and_waiters_fail_over_from_a_paused_node() {

@@ -1,7 +1,7 @@
 //! Integration tests of the `kvnode` program, its ports and its protocols, built as one test binary.
 //!
-//! A test that takes more than a few seconds, or needs a program that POSIX does not specify, is ignored with that reason.
-//! `cargo xtask test` runs those too.
+//! A test that takes more than a few seconds, or needs a program that POSIX does not specify, is ignored with
+//! that reason. `cargo xtask test` runs those too.
 #![allow(clippy::disallowed_methods, reason = "tests may use the system's resolver")]
 
 mod agent;

@@ -1,4 +1,5 @@
-//! Transactions of the Rust client and of `kvnode txn` that use a collection, a lock or a lease, and their commits with a point.
+//! Transactions of the Rust client and of `kvnode txn` that use a collection, a lock or a lease, and their
+//! commits with a point.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -20,7 +21,8 @@ const TTL: Duration = Duration::from_mins(10);
 struct Seen(Arc<Mutex<Vec<Request>>>);
 
 impl Seen {
-    /// Records the requests of `node`, and gives each sending of a commit with a point the next of the `faults`.
+    /// Records the requests of `node`, and gives each sending of a commit with a point the next of the
+    /// `faults`.
     fn at(node: &FaultyNode, faults: impl IntoIterator<Item = Fault>) -> Seen {
         let (seen, mut faults) = (Seen::default(), Vec::from_iter(faults).into_iter());
         let recorded = seen.clone();

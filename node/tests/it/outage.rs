@@ -21,7 +21,8 @@ fn has_metric(node: &Node, line: &str) -> bool {
     node.http_get("/metrics").is_some_and(|page| page.body.contains(&format!("\n{line}\n")))
 }
 
-/// A durable ring of three with some data, of which two nodes were killed. Returns the survivor and all endpoints.
+/// A durable ring of three with some data, of which two nodes were killed. Returns the survivor and all
+/// endpoints.
 fn survivor(folder: &Folder) -> (Node, [String; 3]) {
     let ips = addresses::<3>();
     // As by default, a node gives up after about half of its clients' timeout.

@@ -7,7 +7,8 @@ use crate::json_api::{assert_error, call, call_with};
 use client::{Client, Condition, Keys, Listed, Listing, Operation, Ttl, Value};
 use serde_json::json;
 
-/// Some keys are prefixes of others or of folders, one folder is large, and the last two keys lie just outside "p/".
+/// Some keys are prefixes of others or of folders, one folder is large, and the last two keys lie just
+/// outside "p/".
 fn names() -> Vec<String> {
     let large = (0..300).map(|n| format!("p/big/{n}"));
     let small = (0..12).flat_map(|n| [format!("p/{n}"), format!("p/{n}/a"), format!("p/{n}/b/c")]);

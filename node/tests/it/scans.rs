@@ -69,8 +69,8 @@ async fn fill(addr: SocketAddr, tokens: [String; 2]) -> (Client, Subject) {
     (kv, subject)
 }
 
-/// Keeps plain keys locked without changing the model. One kind of transaction writes the values that the keys have.
-/// The other would create, change and delete keys, but its last condition fails.
+/// Keeps plain keys locked without changing the model. One kind of transaction writes the values that the
+/// keys have. The other would create, change and delete keys, but its last condition fails.
 async fn keep_locking(kv: &Client, documents: &Documents) {
     let rng = &mut SmallRng::seed_from_u64(2);
     loop {
@@ -128,8 +128,8 @@ async fn set_indexes(kv: &Client, is_wanted: bool) {
     }
 }
 
-/// Three nodes with one replica of each partition, so that transactions lock keys, stale reads ask other nodes, and
-/// the loss of a node loses partitions.
+/// Three nodes with one replica of each partition, so that transactions lock keys, stale reads ask other
+/// nodes, and the loss of a node loses partitions.
 async fn spread_ring(folder: &Folder) -> (Vec<Node>, Client, Subject) {
     let nodes = folder.durable_nodes(&addresses::<3>()).env(&[("KVNODE_ROOT_TOKEN", ROOT_TOKEN)]);
     let nodes =

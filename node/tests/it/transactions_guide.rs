@@ -1,4 +1,5 @@
-//! Runs the Rust examples of `docs/guide/transactions.md`. The tests of the Python package run its Python examples.
+//! Runs the Rust examples of `docs/guide/transactions.md`. The tests of the Python package run its Python
+//! examples.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 

@@ -1,4 +1,5 @@
-//! `kvnode verify` on real processes. `durability::divergence` and the simulator have the cases in which replicas differ.
+//! `kvnode verify` on real processes. `durability::divergence` and the simulator have the cases in which
+//! replicas differ.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::folder::Folder;

@@ -21,8 +21,9 @@ use crate::message::{PaxosBody, PaxosMessage};
 use ring::NodeId;
 
 impl<C: Payload> Replica<C> {
-    /// Asks the leader to announce its sync of the entry at `index` to member `id`, which waits for that entry and
-    /// understands [`PaxosBody::Synced`]. It has no effect unless both are durable and form a quorum.
+    /// Asks the leader to announce its sync of the entry at `index` to member `id`, which waits for that
+    /// entry and understands [`PaxosBody::Synced`]. It has no effect unless both are durable and form a
+    /// quorum.
     pub fn announce_to(&mut self, id: NodeId, index: Index) {
         if let Some(mirror) = &mut self.mirror
             && !mirror.awaited_by.contains(&id)
@@ -40,7 +41,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Announces the leader's vote to the followers that wait for an entry which is synced here and still undecided.
+    /// Announces the leader's vote to the followers that wait for an entry which is synced here and still
+    /// undecided.
     pub(super) fn announce(&mut self, out: &mut Outbox<C>) {
         let Role::Leader(l) = &mut self.role else { return };
         for f in &mut l.followers {

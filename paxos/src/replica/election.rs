@@ -26,8 +26,8 @@ impl<C> Candidate<C> {
 }
 
 impl<C: Payload> Replica<C> {
-    /// Starts an election with a new ballot, unless this replica is the leader or not a member. The leader of the
-    /// previous membership resumes at once instead, if it still has the promises that it needs.
+    /// Starts an election with a new ballot, unless this replica is the leader or not a member. The leader of
+    /// the previous membership resumes at once instead, if it still has the promises that it needs.
     pub fn campaign(&mut self, process: &mut ProcessState, out: &mut Outbox<C>) {
         if !self.is_member(process) || self.is_leader() || self.mirror.is_some() {
             return;
@@ -66,8 +66,9 @@ impl<C: Payload> Replica<C> {
         }
         let mut batch_bytes = out.limits.batch_bytes;
         if ballot > self.promised {
-            // A leader behind a slow link has many unreplicated entries. Its successor usually wins without them,
-            // and they would only delay the handover of the other partitions. A successor that needs them asks again.
+            // A leader behind a slow link has many unreplicated entries. Its successor usually wins without
+            // them, and they would only delay the handover of the other partitions. A successor that needs
+            // them asks again.
             if self.is_leader()
                 && let Some(room) = process.link_room(from.id)
             {

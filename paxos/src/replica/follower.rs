@@ -69,13 +69,14 @@ impl<C: Payload> Replica<C> {
         self.truncate_unneeded();
     }
 
-    /// Whether an `Accept` from `leader` is decided when it arrives at `follower`. A durable leader sends it while
-    /// it syncs, so it implies no vote, and a durable follower has not voted before it has synced.
+    /// Whether an `Accept` from `leader` is decided when it arrives at `follower`. A durable leader sends it
+    /// while it syncs, so it implies no vote, and a durable follower has not voted before it has synced.
     pub(super) fn decides_on_arrival(&self, leader: NodeId, follower: NodeId) -> bool {
         self.members.quorum() <= 2 && !leader.is_durable() && !follower.is_durable()
     }
 
-    /// Whether the present members have decided an entry. A `Join` changes no member, and follows such an entry.
+    /// Whether the present members have decided an entry. A `Join` changes no member, and follows such an
+    /// entry.
     pub fn is_established(&self) -> bool {
         self.chosen > self.members.index || self.mirror.is_some()
     }

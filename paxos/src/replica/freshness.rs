@@ -18,8 +18,9 @@ impl<C: Payload> Replica<C> {
         if self.led_by == self.promised { self.accepted_up_to } else { self.log.last() }
     }
 
-    /// An index up to `chosen` after which nothing was decided when the `reports` were requested. Each report is
-    /// a node's [`Replica::votes_end`]. `None` if they are no quorum, or this replica has yet to catch up with them.
+    /// An index up to `chosen` after which nothing was decided when the `reports` were requested. Each report
+    /// is a node's [`Replica::votes_end`]. `None` if they are no quorum, or this replica has yet to catch up
+    /// with them.
     pub fn decided_bound(&self, process: &ProcessState, reports: &[(NodeId, Index)]) -> Option<Index> {
         // The entry after the bound must belong to the membership whose quorum is counted.
         let bounds = reports.iter().map(|(_, end)| (*end).max(self.members.index));

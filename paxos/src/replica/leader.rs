@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// Maximum number of entries in one `Accept`.
 const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
-/// The most entries that are on their way to a follower that catches up. A window of small ones would stall both nodes.
+/// The most entries that are on their way to a follower that catches up. A window of small ones would stall
+/// both nodes.
 const CATCH_UP_WINDOW_ENTRIES: u64 = 8192;
 /// Entries of this size cross the slowest supported link within an election delay.
 pub(super) const PROMPT_BYTES_MAX: usize = 16 << 10;
@@ -51,7 +52,8 @@ pub(super) struct FollowerProgress {
     progress_at_last_tick: (Index, Index),
     /// The ticks without such progress since the last probe.
     idle_ticks: u32,
-    /// The check id of the last retransmission. A vote with a lower one answers an `Accept` that was ahead of it.
+    /// The check id of the last retransmission. A vote with a lower one answers an `Accept` that was ahead of
+    /// it.
     resent_check_id: u64,
     /// The retransmissions since its vote last advanced.
     resends: u32,
@@ -105,7 +107,8 @@ impl FollowerProgress {
         }
     }
 
-    /// The ticks before the next probe of a follower that keeps dropping large entries, as one with a full disk does.
+    /// The ticks before the next probe of a follower that keeps dropping large entries, as one with a full
+    /// disk does.
     fn backoff_ticks(&self) -> u32 {
         let doublings = if self.in_flight_bytes > PROMPT_BYTES_MAX {
             self.resends.saturating_sub(RESENDS_WITHOUT_BACKOFF)
@@ -215,7 +218,8 @@ impl<C: Payload> Replica<C> {
             || self.leading_mirror().is_some()
     }
 
-    /// Whether this replica is the leader, and proposes nothing more because its last entry ends the membership.
+    /// Whether this replica is the leader, and proposes nothing more because its last entry ends the
+    /// membership.
     pub fn is_sealed(&self) -> bool {
         matches!(&self.role, Role::Leader(l) if l.is_sealed)
             || self.leading_mirror().is_some_and(|mirror| mirror.is_sealed)
@@ -273,7 +277,8 @@ impl<C: Payload> Replica<C> {
         self.tick_with_delays(process, |_| 0, out)
     }
 
-    /// Like [`Replica::tick`], if a follower's answer takes `delay_ticks`. It is not probed before one is due.
+    /// Like [`Replica::tick`], if a follower's answer takes `delay_ticks`. It is not probed before one is
+    /// due.
     pub fn tick_with_delays(
         &mut self,
         process: &ProcessState,
@@ -287,7 +292,8 @@ impl<C: Payload> Replica<C> {
         // A learner that held back truncation may have been removed.
         self.update_chosen_by_all(process);
         let mut has_pending_work = self.is_serving() && self.notify_removed(out);
-        // An entry that every follower has may still wait for this leader's own sync, and is announced after that.
+        // An entry that every follower has may still wait for this leader's own sync, and is announced after
+        // that.
         has_pending_work |=
             self.is_leader() && self.written.is_some() && self.synced_chosen() < self.log.last();
         let header = self.accept_header(process);
@@ -323,7 +329,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Tells the followers whose first entries may take long to arrive that this replica leads. They would campaign meanwhile.
+    /// Tells the followers whose first entries may take long to arrive that this replica leads. They would
+    /// campaign meanwhile.
     pub(super) fn announce_leadership(&self, process: &ProcessState, out: &mut Outbox<C>) {
         let Role::Leader(l) = &self.role else { return };
         for f in &l.followers {
@@ -343,13 +350,14 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Whether some follower gets no new entries. It then reports no gap either, so the caller must keep ticking.
+    /// Whether some follower gets no new entries. It then reports no gap either, so the caller must keep
+    /// ticking.
     pub fn has_waiting_follower(&self) -> bool {
         matches!(&self.role, Role::Leader(l) if l.followers.iter().any(|f| f.is_paused || f.is_throttled))
     }
 
-    /// Forgets the progress of a member that has restarted from its disk, and tells it who leads. The caller must
-    /// tick this replica afterwards.
+    /// Forgets the progress of a member that has restarted from its disk, and tells it who leads. The caller
+    /// must tick this replica afterwards.
     pub fn on_member_restarted(&mut self, process: &ProcessState, id: NodeId, out: &mut Outbox<C>) {
         let header = self.accept_header(process);
         let Role::Leader(l) = &mut self.role else { return };
@@ -503,9 +511,9 @@ impl<C: Payload> Replica<C> {
             && (are_two_enough || self.has_quorum(process, |id| id == process.me.id || follows(id)))
     }
 
-    /// The highest index for which the leader has sent its own vote, so that a follower may know it to be decided
-    /// before the leader does. A read that starts now must wait for it. A memory-only leader votes with each
-    /// `Accept`, and a durable one only with an announcement.
+    /// The highest index for which the leader has sent its own vote, so that a follower may know it to be
+    /// decided before the leader does. A read that starts now must wait for it. A memory-only leader votes
+    /// with each `Accept`, and a durable one only with an announcement.
     pub fn highest_sent(&self) -> Index {
         if let Some(mirror) = self.leading_mirror() {
             return self.chosen.max(mirror.highest_sent);
@@ -518,7 +526,8 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Whether member `id` will learn by itself that `index` is decided: the entry was sent to it, and its
-    /// vote and the leader's form a quorum. A durable member must have voted already, because its disk may be slow.
+    /// vote and the leader's form a quorum. A durable member must have voted already, because its disk may be
+    /// slow.
     pub fn is_learnt_by(&self, process: &ProcessState, id: NodeId, index: Index) -> bool {
         let Role::Leader(l) = &self.role else {
             return index <= self.chosen && self.support(process, id).is_some_and(|s| s.learns_chosen);

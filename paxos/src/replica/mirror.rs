@@ -70,7 +70,8 @@ impl<C: Payload> Replica<C> {
         self.mirror.as_ref().filter(|mirror| mirror.leads)
     }
 
-    /// Whether this replica leads its own log, prepares no change of members, and has followers that all keep up.
+    /// Whether this replica leads its own log, prepares no change of members, and has followers that all keep
+    /// up.
     pub fn is_steady(&self) -> bool {
         let Role::Leader(l) = &self.role else { return false };
         self.is_serving()
@@ -79,7 +80,8 @@ impl<C: Payload> Replica<C> {
             && l.followers.iter().all(|f| self.can_take_over(f.node.id))
     }
 
-    /// Proposes to join the shared log of the members, which seals this log. Returns false unless this replica leads it.
+    /// Proposes to join the shared log of the members, which seals this log. Returns false unless this
+    /// replica leads it.
     pub fn propose_join(&mut self) -> bool {
         let is_proposed = self.is_serving() && self.append(EntryPayload::Join).is_some();
         if is_proposed && let Role::Leader(l) = &mut self.role {
@@ -113,8 +115,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Makes a joined log lead. This process must serve as the shared log's leader, which must have no undecided entry
-    /// for this partition, and this log must have all its decided ones.
+    /// Makes a joined log lead. This process must serve as the shared log's leader, which must have no
+    /// undecided entry for this partition, and this log must have all its decided ones.
     pub fn lead_shared(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
         let Some(mirror) = self.mirror.as_mut().filter(|mirror| !mirror.leads) else { return };
         *mirror = Mirror { leads: true, taken: self.chosen, ..Mirror::new(mirror.log) };
@@ -122,7 +124,8 @@ impl<C: Payload> Replica<C> {
         out.events.push(ReplicaEvent::Elected);
     }
 
-    /// Ends a joined log's leadership, and drops its proposals. The shared log may still decide those that it has taken.
+    /// Ends a joined log's leadership, and drops its proposals. The shared log may still decide those that it
+    /// has taken.
     pub(super) fn reset_mirror(&mut self) {
         let Some(mirror) = &mut self.mirror else { return };
         *mirror = Mirror::new(mirror.log);
@@ -190,7 +193,8 @@ impl<C: Payload> Replica<C> {
         true
     }
 
-    /// Resumes the log's own consensus, if the release that the shared log has decided at `index` is its next entry.
+    /// Resumes the log's own consensus, if the release that the shared log has decided at `index` is its next
+    /// entry.
     pub fn decide_release(&mut self, index: Index, out: &mut Outbox<C>) {
         if self.mirror.is_some() && index == self.chosen + 1 {
             let command = EntryPayload::Reconfigure(self.members.nodes.clone());
@@ -199,7 +203,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Makes a change that a replay derives from the shared log. It is written only if earlier changes are unwritten.
+    /// Makes a change that a replay derives from the shared log. It is written only if earlier changes are
+    /// unwritten.
     #[inline]
     fn without_writing(&mut self, change: impl FnOnce(&mut Replica<C>)) {
         let was_written = self.written.is_some() && !self.has_unwritten_state();
@@ -240,7 +245,8 @@ impl<C: Payload> Replica<C> {
         })
     }
 
-    /// Lets the joined logs see the followers' latest votes in this log, which has the id `log`. Call it after each input.
+    /// Lets the joined logs see the followers' latest votes in this log, which has the id `log`. Call it
+    /// after each input.
     pub fn publish_support(&self, log: PartitionId, process: &mut ProcessState) {
         let followers = if let Role::Leader(l) = &self.role { &l.followers[..] } else { &[] };
         let supports = followers.iter().map(|f| (f.node.id, self.support_of(f)));

@@ -147,8 +147,8 @@ impl<C: Payload> Replica<C> {
         self.update_chosen_by_all(process);
     }
 
-    /// Makes [`Replica::next_decided`] deliver the entries after an older snapshot again, for a state machine that
-    /// has lost its data. Returns false, and changes nothing, if they are not all retained.
+    /// Makes [`Replica::next_decided`] deliver the entries after an older snapshot again, for a state machine
+    /// that has lost its data. Returns false, and changes nothing, if they are not all retained.
     pub fn redeliver_after(&mut self, snapshot: &LogSnapshot) -> bool {
         let is_retained = (self.log.truncated()..=self.chosen).contains(&snapshot.index);
         if is_retained {
@@ -159,8 +159,8 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Applies an update that was read from disk, to a replica made by [`Replica::from_snapshot`]. The caller
-    /// then drains [`Replica::next_decided`]. Returns false, and leaves the replica unusable, if the update does
-    /// not continue this log.
+    /// then drains [`Replica::next_decided`]. Returns false, and leaves the replica unusable, if the update
+    /// does not continue this log.
     pub fn replay(&mut self, mut update: LogUpdate<C>) -> bool {
         if self.mirror.is_some() && update.after < self.chosen {
             // The shared log has supplied entries that the running replica got from another member.

@@ -38,8 +38,8 @@ impl<C> Promise<C> {
         self.entries.iter().fold(self.after, |index, _| index.saturating_add(1))
     }
 
-    /// Appends a part that starts within or at the end of this one. `chosen` stays: an entry of an earlier part may
-    /// since have been replaced by the decided one.
+    /// Appends a part that starts within or at the end of this one. `chosen` stays: an entry of an earlier
+    /// part may since have been replaced by the decided one.
     fn append(&mut self, part: Promise<C>) {
         let mut index = self.after;
         self.entries.retain(|_| {
@@ -116,8 +116,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Takes the earlier parts of an acceptor's promise, and joins `part` to them. `None` if the candidate has no use
-    /// for it.
+    /// Takes the earlier parts of an acceptor's promise, and joins `part` to them. `None` if the candidate
+    /// has no use for it.
     fn join_parts(
         &mut self,
         from: NodeRef,

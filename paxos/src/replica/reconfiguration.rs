@@ -132,7 +132,8 @@ impl<C: Payload> Replica<C> {
         let learner = self.ready_learners().find(|n| is_target(n) && is_responsive(n.id));
         let mut steps = vec![target.to_vec()];
         if let Some(learner) = learner {
-            // The leader goes last, because its successor would send the other learners their snapshots again.
+            // The leader goes last, because its successor would send the other learners their snapshots
+            // again.
             let mut extras: Vec<&NodeRef> = current.iter().filter(|n| !is_target(n)).collect();
             extras.sort_by_key(|n| n.id == process.me.id);
             for extra in extras {

@@ -34,8 +34,8 @@ impl<C: Payload> Replica<C> {
         self.log.truncated() < self.last_unneeded()
     }
 
-    /// Frees memory by truncating the log towards `retained` decided entries, plus those that a nearby learner needs.
-    /// A member that lags further gets a snapshot.
+    /// Frees memory by truncating the log towards `retained` decided entries, plus those that a nearby
+    /// learner needs. A member that lags further gets a snapshot.
     pub fn truncate_log(&mut self, retained: u64) {
         let for_learners = self.learner_index_min().max(self.delivered.saturating_sub(RETAINED_ENTRIES_MAX));
         self.truncate_towards(self.delivered.saturating_sub(retained).min(for_learners));

@@ -3,7 +3,8 @@
 //! Each state is checked for:
 //! 1. Agreement, also with what a replica had decided before it lost power.
 //! 2. Durability: a quorum has synced every entry that any replica decides.
-//! 3. Reads: no replica has decided more than [`Replica::highest_sent`] of a leader that a quorum still follows.
+//! 3. Reads: no replica has decided more than [`Replica::highest_sent`] of a leader that a quorum still
+//!    follows.
 //! 4. Votes: the decided index in a vote is synced before the vote is sent.
 
 #![allow(clippy::unwrap_used, reason = "these are tests")]

@@ -40,7 +40,8 @@ fn decided_entries_override_those_of_a_deposed_leader() {
     assert_eq!(s.applied, ["x3y", "x3y", "x3y"]);
 }
 
-/// Elections recover each index by itself, so they can keep a leader's second entry and replace its first with an older one.
+/// Elections recover each index by itself, so they can keep a leader's second entry and replace its first
+/// with an older one.
 #[test]
 fn a_shared_log_skips_the_entries_of_a_leader_that_follow_one_which_was_replaced() {
     let mut s = ScriptedGroup::new(3, 3);

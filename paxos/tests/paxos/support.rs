@@ -1,7 +1,8 @@
 //! A deterministic simulation of several processes that replicate two partitions under random faults.
 //!
-//! [`world::World`] delivers messages and injects faults, [`node::Node`] plays the caller of [`paxos::Replica`], and
-//! [`oracle::Oracle`] checks every decided entry and every client response. One seed reproduces one run.
+//! [`world::World`] delivers messages and injects faults, [`node::Node`] plays the caller of
+//! [`paxos::Replica`], and [`oracle::Oracle`] checks every decided entry and every client response. One seed
+//! reproduces one run.
 
 #![allow(unreachable_pub, reason = "a test binary exports nothing")]
 #![allow(

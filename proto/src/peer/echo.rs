@@ -141,8 +141,8 @@ mod tests {
         })
     }
 
-    /// Decodes an `Accept` with these sequence numbers and values, at a node that has forwarded `own` as number 1. Checks the
-    /// result, and returns whether it shares `own`.
+    /// Decodes an `Accept` with these sequence numbers and values, at a node that has forwarded `own` as
+    /// number 1. Checks the result, and returns whether it shares `own`.
     fn is_shared(own: &Value, logged: &[(u64, &Value)]) -> bool {
         let ballot = Ballot::default();
         let entry = |(number, value): &(u64, &Value)| {

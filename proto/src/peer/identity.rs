@@ -12,7 +12,8 @@ pub struct Identity {
     pub ring_name: Option<String>,
     /// When it started, by its own clock.
     pub started_unix_ms: u64,
-    /// How much of its data directory the sender has read, if it is starting and connects only to say so. Otherwise 0.
+    /// How much of its data directory the sender has read, if it is starting and connects only to say so.
+    /// Otherwise 0.
     pub loaded_bytes: u64,
     /// Random bytes, new in each handshake, if it requires a login.
     pub challenge: Bytes,

@@ -1,6 +1,8 @@
-//! Pins the numbers that decide the results of logged commands. Replicas of two releases would diverge if one of them changed.
+//! Pins the numbers that decide the results of logged commands. Replicas of two releases would diverge if one
+//! of them changed.
 //!
-//! These tests are outside `store`, so that they see the values of the shipped program and not those of `cfg(test)`.
+//! These tests are outside `store`, so that they see the values of the shipped program and not those of
+//! `cfg(test)`.
 
 use num_bigint::BigInt;
 use ring::NodeId;
@@ -115,7 +117,8 @@ fn list_edits_and_patches_have_their_released_costs() {
     assert_eq!(Change::AddDelOnList { add, remove }.edited_bytes(Some(&current)), expected);
 
     let merge = Change::Patch { patch: Patch::Merge(list(1)), condition: Condition::Always };
-    // One pass for the patch's only level and two for validation, of which four cost as much as one list edit.
+    // One pass for the patch's only level and two for validation, of which four cost as much as one list
+    // edit.
     let expected = (bytes(&current) + bytes(&list(1))) * 3 / 4;
     assert_eq!(merge.keeping_ttl().edited_bytes(Some(&current)), expected);
 }

@@ -1,8 +1,10 @@
-//! Pins the peer protocol: the files of versions 2 to 9 together are version 9, and that of version 10 has what it adds.
+//! Pins the peer protocol: the files of versions 2 to 9 together are version 9, and that of version 10 has
+//! what it adds.
 //!
-//! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
-//! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
-//! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the bytes.
+//! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of
+//! mixed versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
+//! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the
+//! bytes.
 
 mod backup;
 mod checked_reads;

@@ -16,7 +16,8 @@ use store::{
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const ENTRIES: u64 = 1000;
 
-/// Makes commands that depend only on a seed and their index. A library's generator could change its sequence.
+/// Makes commands that depend only on a seed and their index. A library's generator could change its
+/// sequence.
 struct Generator {
     state: u64,
     index: u64,
@@ -34,7 +35,8 @@ impl Generator {
         choices.into_iter().nth(position).expect("it is in range")
     }
 
-    /// Whether to make something that level 5 has added. Below that level it draws nothing, so the earlier logs stay the same.
+    /// Whether to make something that level 5 has added. Below that level it draws nothing, so the earlier
+    /// logs stay the same.
     fn picks_level_5(&mut self, one_in: u64) -> bool {
         self.level.includes(Level::L5) && self.below(one_in) == 0
     }
@@ -262,7 +264,8 @@ fn extend_hash(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Each line of the text has a seed, and the hash of every result and every state of its log. The number counts the kinds of results.
+/// Each line of the text has a seed, and the hash of every result and every state of its log. The number
+/// counts the kinds of results.
 fn effects(level: Level) -> (String, usize) {
     let (mut text, mut kinds_of_results) = (String::new(), HashSet::new());
     for seed in 0..8 {

@@ -1,4 +1,5 @@
-//! Samples of the messages that version 4 adds. `store::golden` pins the commands and snapshots of feature level 2.
+//! Samples of the messages that version 4 adds. `store::golden` pins the commands and snapshots of feature
+//! level 2.
 
 use crate::samples::{ballot, key, member, node};
 use core::time::Duration;

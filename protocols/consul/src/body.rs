@@ -101,7 +101,8 @@ impl<'a> Members<'a> {
         kept.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
-    /// The first member that has a value, and none of these names. Go's clients send every member that they know, with its zero value.
+    /// The first member that has a value, and none of these names. Go's clients send every member that they
+    /// know, with its zero value.
     pub(crate) fn other_than(self, names: &[&str]) -> Option<&'a str> {
         let mut used = self.iter().filter(|(_, value)| !is_zero(value)).map(|(own, _)| own.as_str());
         used.find(|own| !names.iter().any(|name| is_named(own, name)))

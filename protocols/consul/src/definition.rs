@@ -25,7 +25,8 @@ const ID_BYTES_MAX: usize = 512;
 const NOTES_BYTES_MAX: usize = 2 << 10;
 const HEADERS_MAX: usize = 100;
 const DURATION_MAX: Duration = Duration::from_hours(3660 * 24);
-/// As in Consul. A new check is critical, so a shorter time could deregister an instance that is only starting.
+/// As in Consul. A new check is critical, so a shorter time could deregister an instance that is only
+/// starting.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_mins(1);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const SCRIPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -158,7 +159,8 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
     Ok(Additions { node: Some(node), keeps_node, service, checks, replaces_checks: false })
 }
 
-/// What a program such as consul-esm needs to run a check. Go's clients fail on a whole response in which one member has the wrong type.
+/// What a program such as consul-esm needs to run a check. Go's clients fail on a whole response in which one
+/// member has the wrong type.
 fn external_definition(members: Members<'_>) -> Decoded<BTreeMap<String, Json>> {
     let mut kept = BTreeMap::new();
     for name in ["HTTP", "Method", "Body", "TLSServerName", "TCP", "UDP", "GRPC", "H2PING", "OSService"] {

@@ -88,7 +88,8 @@ impl<const N: usize> Floor<N> {
         core::array::from_fn(|i| floor[i].max(known_after[i]).min(now[i]))
     }
 
-    /// It goes up to `now`, which also covers the nodes that have started since, and the indexes that the ring gave before it had a floor.
+    /// It goes up to `now`, which also covers the nodes that have started since, and the indexes that the
+    /// ring gave before it had a floor.
     async fn raise(&self, known_after: [u64; N], now: [u64; N]) -> Result<(), ApiError> {
         let _turn = self.raising.lock().await;
         while !covers(self.last_known(), known_after) {

@@ -63,7 +63,8 @@ impl Agent {
     }
 }
 
-/// Refuses a request whose agent would be a proxy, behind which two machines would replace each other's services.
+/// Refuses a request whose agent would be a proxy, behind which two machines would replace each other's
+/// services.
 pub(crate) fn refuse_untrusted_proxy(head: &Parts, info: &ServerInfo) -> Result<(), Diagnostic> {
     let (peer, proxies) = (head.extensions.get::<ClientAddress>(), &info.settings.discovery.trusted_proxies);
     match peer.and_then(|peer| untrusted_proxy(peer.0, &head.headers, proxies)) {
@@ -102,7 +103,8 @@ fn earlier_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     })
 }
 
-/// The nearest hop that is no trusted proxy. What lies before it in `X-Forwarded-For` is the client's own claim.
+/// The nearest hop that is no trusted proxy. What lies before it in `X-Forwarded-For` is the client's own
+/// claim.
 fn origin(mut hop: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Option<IpAddr> {
     let (mut earlier, mut forwarded) = (earlier_hops(headers), None);
     while proxies.contains(hop) {
@@ -128,7 +130,8 @@ pub(crate) fn node_name(name: &str) -> Result<String, Diagnostic> {
     Ok(name.parse().map_or_else(|_| name.to_owned(), |ip: IpAddr| ip.to_string()))
 }
 
-/// The UUID of a node for which no client has chosen one. Traefik tells the instances of two machines apart by it.
+/// The UUID of a node for which no client has chosen one. Traefik tells the instances of two machines apart
+/// by it.
 pub(crate) fn node_id(name: &str) -> String {
     let bits = Sha256::digest(name).iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte));
     let hex = format!("{bits:032x}");

@@ -57,8 +57,9 @@ impl<'a> Keyspace<'a> {
         self.caller.authorize(Permission::WriteIn(&self.name, scope))
     }
 
-    /// A user that renews, destroys or locks with a session must be allowed to write all keys that it holds. Every reader of a held key
-    /// sees the session's ID, so the session of another user needs permission for the whole collection.
+    /// A user that renews, destroys or locks with a session must be allowed to write all keys that it holds.
+    /// Every reader of a held key sees the session's ID, so the session of another user needs permission for
+    /// the whole collection.
     async fn authorize_session(&self, session: &Session) -> Result<(), Error> {
         if self.caller.may(Permission::WriteIn(&self.name, Scope::All)) {
             return Ok(());

@@ -12,7 +12,8 @@ use service::discovery::STALE_AFTER;
 /// Consul's default and limit for `wait`.
 const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 const WAIT_MAX: Duration = Duration::from_mins(10);
-/// How often a waiting query checks that its caller still has access, and that the node still has a quorum if it needs one.
+/// How often a waiting query checks that its caller still has access, and that the node still has a quorum if
+/// it needs one.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const INDEX_PATIENCE: Duration = Duration::from_secs(5);
 const STALE_INDEX_PATIENCE: Duration = Duration::from_secs(1);
@@ -190,7 +191,8 @@ impl Params {
         self
     }
 
-    /// The value that replaces the header `Authorization`. As in Consul, the parameter `token` wins over `X-Consul-Token`.
+    /// The value that replaces the header `Authorization`. As in Consul, the parameter `token` wins over
+    /// `X-Consul-Token`.
     pub(crate) fn bearer(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let header =
             headers.get("x-consul-token").map(HeaderValue::as_bytes).filter(|token| !token.is_empty());

@@ -52,8 +52,9 @@ pub(crate) async fn answer(
     }
 }
 
-/// Removing nothing succeeds, unless the caller probably means the instance or check of another machine. Consul would have removed that,
-/// because all callers of one address share its agent. A caller of `kvnode agent` means that agent's host.
+/// Removing nothing succeeds, unless the caller probably means the instance or check of another machine.
+/// Consul would have removed that, because all callers of one address share its agent. A caller of
+/// `kvnode agent` means that agent's host.
 fn refuse_foreign_id(registry: &Registry, caller: &Caller, route: &Route, id: &Id) -> Result<(), Error> {
     let (kind, noun) = if matches!(route, Route::RemoveCheck(_)) {
         (Kind::Check, "check")

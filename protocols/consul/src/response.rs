@@ -18,10 +18,12 @@ use std::borrow::Cow;
 use std::io::Write;
 use tonic::body::Body;
 
-/// The longest duration of Go, which stands for an unknown age. A larger number would wrap around in the client.
+/// The longest duration of Go, which stands for an unknown age. A larger number would wrap around in the
+/// client.
 const AGE_MAX: Duration = Duration::from_nanos(u64::MAX / 2);
 
-/// A response can be many times larger than the records behind it, so its size also bounds the time for rendering it.
+/// A response can be many times larger than the records behind it, so its size also bounds the time for
+/// rendering it.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// A failed request.
@@ -188,7 +190,8 @@ pub(crate) fn raw(value: &[u8], params: &Params) -> Result<Response<Body>, Error
     Ok(response)
 }
 
-/// Like Consul, redirects a path with an empty segment to the one without, and `/v1/kv` to the root of the keys.
+/// Like Consul, redirects a path with an empty segment to the one without, and `/v1/kv` to the root of the
+/// keys.
 pub(crate) fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Body>> {
     let path = match uri.path() {
         "/v1/kv" => "/v1/kv/",

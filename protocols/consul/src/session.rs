@@ -99,7 +99,8 @@ async fn list(
     node: Option<&str>,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
-    // An ID is known only to a session's owner and to the readers of its keys. A list shows those of all users.
+    // An ID is known only to a session's owner and to the readers of its keys. A list shows those of all
+    // users.
     let scope = if span.until == RangeEnd::SingleKey { Scope::Any } else { Scope::All };
     let authorize = || keyspace.authorize_read(scope);
     authorize()?;

@@ -72,7 +72,8 @@ pub(super) async fn download_collection(api: &Api, query: Option<&str>) -> Respo
     )
 }
 
-/// An error aborts the response, so no client takes a part for the whole file. `api` records a complete download as stored.
+/// An error aborts the response, so no client takes a part for the whole file. `api` records a complete
+/// download as stored.
 fn respond(backup: Result<BackupStream, ApiError>, api: Option<Api>) -> Response<Body> {
     let chunks = match backup {
         Ok(chunks) => chunks,

@@ -32,8 +32,8 @@ fn key_json(Found { item, value_bytes, ttl, .. }: &Found) -> Json {
     json!({ "key": key, "version": version, "bytes": value_bytes, "ttl_milliseconds": ttl.map(milliseconds) })
 }
 
-/// Lists the keys that start with `prefix`, beginning at the cursor `from`. With `folders`, the keys that share the next part of
-/// their path are one entry.
+/// Lists the keys that start with `prefix`, beginning at the cursor `from`. With `folders`, the keys that
+/// share the next part of their path are one entry.
 pub(super) async fn page(api: &Api, body: &Json) -> Answer {
     let (prefix, from) = (field(body, "prefix"), field(body, "from"));
     let after = from.strip_prefix(CURSOR_MARK);

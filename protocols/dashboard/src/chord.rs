@@ -14,8 +14,8 @@ pub(super) async fn summary(api: &Api) -> Option<Json> {
     Some(summary_json(&partitions, &stats.chord))
 }
 
-/// `leaders` has an index into `holders` for each partition, or `null` if no live leader with a quorum is known. `groups` has
-/// each set of nodes that hold a partition together, as such indexes.
+/// `leaders` has an index into `holders` for each partition, or `null` if no live leader with a quorum is
+/// known. `groups` has each set of nodes that hold a partition together, as such indexes.
 fn summary_json(partitions: &[PartitionView], tables: &ChordNeighbours) -> Json {
     let mut held: BTreeMap<_, usize> = BTreeMap::new();
     let (mut leaders, mut groups) = (Vec::new(), BTreeSet::new());

@@ -67,8 +67,8 @@ async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
     Some(answer.map(|json| reader.label(json)))
 }
 
-/// The collections with a prefix that the caller may read, and `chosen` unless its name is empty. Without a quorum, a replica
-/// reports them in place of their leader.
+/// The collections with a prefix that the caller may read, and `chosen` unless its name is empty. Without a
+/// quorum, a replica reports them in place of their leader.
 async fn all(api: &Api, chosen: &Key, body: &Json) -> Answer {
     let chosen = Some(chosen).filter(|name| !name.as_bytes().is_empty());
     if let Some(name) = chosen {

@@ -42,7 +42,8 @@ impl<'a> Fallback<'a> {
         Fallback { api, is_allowed: body["or_stale"] == true, freshness: Freshness::Linearizable }
     }
 
-    /// The result of a linearizable read, or `None` if the caller is to make a stale read and [record](Fallback::record) it.
+    /// The result of a linearizable read, or `None` if the caller is to make a stale read and
+    /// [record](Fallback::record) it.
     pub(super) async fn linearizable<T>(
         &self,
         read: impl Future<Output = Result<T, ApiError>>,
@@ -94,7 +95,8 @@ impl<'a> Fallback<'a> {
     }
 }
 
-/// Whether this node knows of partitions without a quorum. The caller need not have the permission to monitor.
+/// Whether this node knows of partitions without a quorum. The caller need not have the permission to
+/// monitor.
 pub(super) async fn lacks_quorum(api: &Api) -> bool {
     let status = api.handle().on_behalf_of(Caller::default()).request(Request::Status).await;
     matches!(status, Ok(Reply::Status(status)) if status.partitions_without_quorum > 0)

@@ -155,7 +155,8 @@ impl Dashboard {
         }
     }
 
-    /// Who asks for `/metrics`. The page needs no login, so a request that cannot be authenticated is not refused.
+    /// Who asks for `/metrics`. The page needs no login, so a request that cannot be authenticated is not
+    /// refused.
     fn scraper<B>(&self, request: &Request<B>) -> Caller {
         let (access, headers) = (&self.api.info().access, request.headers());
         let caller =

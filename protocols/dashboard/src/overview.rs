@@ -25,8 +25,8 @@ pub(super) fn health_json(overview: &Overview) -> Json {
     })
 }
 
-/// The members as the command line prints them, each with `data_bytes`: the size that all pages show. Those that respond and have been
-/// polled also have `resources`.
+/// The members as the command line prints them, each with `data_bytes`: the size that all pages show. Those
+/// that respond and have been polled also have `resources`.
 pub(super) fn members_json(members: &[Member], overview: &Overview, history: &MetricsHistory) -> Json {
     let mut all = status::members(members)["members"].take();
     for (index, member) in members.iter().enumerate() {

@@ -31,7 +31,8 @@ pub(super) fn error_json(r: &Diagnostic) -> JsonResponse {
     (r.code.http, json)
 }
 
-/// The status and the body. The body is measured and reserved first, because escapes can make it six times as large as the tree.
+/// The status and the body. The body is measured and reserved first, because escapes can make it six times as
+/// large as the tree.
 pub(super) fn to_text(account: &Account, (code, json): JsonResponse) -> (u16, Vec<u8>) {
     let write = |to: &mut dyn io::Write| {
         serde_json::to_writer(to, &json).expect("neither a tree nor these writers can fail");

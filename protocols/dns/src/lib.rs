@@ -37,7 +37,8 @@ pub fn protocol(_: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     Ok(Box::new(over_http::DnsProtocol))
 }
 
-/// The fuzz target: parses any bytes and answers them from a fixed registry. Panics if the response is malformed.
+/// The fuzz target: parses any bytes and answers them from a fixed registry. Panics if the response is
+/// malformed.
 pub fn fuzz(message: &[u8]) {
     let Some(query) = Query::parse(message) else { return };
     let instances = [(Ipv4Addr::LOCALHOST, 80).into(), (Ipv6Addr::LOCALHOST, 80).into()];

@@ -108,7 +108,8 @@ pub(super) fn look_up(view: &View, subject: Subject<'_>) -> Instances {
     }
 }
 
-/// The instances that were registered over HTTP and are in service. As in Consul, that includes those with a warning.
+/// The instances that were registered over HTTP and are in service. As in Consul, that includes those with a
+/// warning.
 fn registered<'a>(view: &'a View, service: &str) -> impl Iterator<Item = &'a Instance> {
     view.registry
         .instances_of(service)
@@ -150,7 +151,8 @@ fn targets(view: &View, selector: &Selector<'_>) -> Targets {
     targets
 }
 
-/// The address of a node, whatever its health. A node without a record is where its instances were registered from.
+/// The address of a node, whatever its health. A node without a record is where its instances were registered
+/// from.
 fn node_target(view: &View, name: &str) -> Targets {
     let (mut targets, registry) = (Targets::default(), &view.registry);
     let Some(name) = registry.node_names.spelling_of(name) else { return targets };

@@ -320,7 +320,8 @@ fn the_largest_rrset_fits_a_tcp_message() {
     assert!(is_truncated && records > 300, "the longest zone leaves space for {records} records");
 }
 
-/// `db` has a warning and a critical instance, `mail` has only a host name, and `gone` only a report that has outlived its entry.
+/// `db` has a warning and a critical instance, `mail` has only a host name, and `gone` only a report that has
+/// outlived its entry.
 fn registry() -> Registry {
     let mut registry = Registry::new(1, 1 << 20);
     for (key, json) in [

@@ -16,8 +16,8 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// The most records in an RRset. This many SRV records fit a TCP message, even with the longest service name and IPv6 targets,
-/// unless the zone or a tag makes the names longer still. The response is then truncated.
+/// The most records in an RRset. This many SRV records fit a TCP message, even with the longest service name
+/// and IPv6 targets, unless the zone or a tag makes the names longer still. The response is then truncated.
 pub(super) const RECORDS_MAX: usize = 500;
 /// The TTL of every record and of negative answers.
 const TTL_S: u32 = 1;
@@ -82,7 +82,8 @@ pub(super) enum Instances {
     Unknown,
 }
 
-/// What a name stands for. Below the apex, the datacenter may precede the zone: `NAME.service.dc1[.dc].kvnode`.
+/// What a name stands for. Below the apex, the datacenter may precede the zone:
+/// `NAME.service.dc1[.dc].kvnode`.
 #[derive(Debug)]
 enum Owner<'a> {
     /// `kvnode`.
@@ -91,7 +92,8 @@ enum Owner<'a> {
     NameServer,
     /// `[TAG.]NAME.service.kvnode`.
     Service(Selector<'a>),
-    /// `_NAME._TAG[.service].kvnode`. The tags `tcp` and `udp` select all instances: a registration has no protocol.
+    /// `_NAME._TAG[.service].kvnode`. The tags `tcp` and `udp` select all instances: a registration has no
+    /// protocol.
     Rfc2782Service(Selector<'a>),
     /// `NAME.node.kvnode`. The name may have dots.
     Node(String),
@@ -126,7 +128,8 @@ impl Zone {
         })
     }
 
-    /// Answers a query that arrived at `local_ip`, and follows the aliases within the zone (RFC 1034, section 4.3.2).
+    /// Answers a query that arrived at `local_ip`, and follows the aliases within the zone (RFC 1034,
+    /// section 4.3.2).
     pub(super) fn answer(
         &self,
         query: &Query,
@@ -342,7 +345,8 @@ fn weighted<T: Clone + Ord>(targets: &[(T, Option<u16>)], default: u16) -> impl 
         .into_iter()
 }
 
-/// The first [`RECORDS_MAX`] distinct values, rotated by the query's id because many clients use only the first record.
+/// The first [`RECORDS_MAX`] distinct values, rotated by the query's id because many clients use only the
+/// first record.
 fn rrset<T: Ord>(values: impl Iterator<Item = T>, query: &Query) -> Vec<T> {
     let mut values: Vec<T> = values.collect::<BTreeSet<T>>().into_iter().take(RECORDS_MAX).collect();
     let first = usize::from(query.header.id).checked_rem(values.len()).unwrap_or(0);

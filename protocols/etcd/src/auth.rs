@@ -48,7 +48,8 @@ const PERMISSION_NOT_GIVEN: &str = "etcdserver: permission not given";
 const PERMISSION_NOT_GRANTED: &str = "etcdserver: permission is not granted to the role";
 const INVALID_MANAGEMENT: &str = "etcdserver: invalid auth management";
 
-/// The longest password, and the longest name in a login. Anyone may send those, and they are copied and hashed.
+/// The longest password, and the longest name in a login. Anyone may send those, and they are copied and
+/// hashed.
 const CREDENTIAL_BYTES_MAX: usize = 4096;
 
 type Header = Option<ResponseHeader>;
@@ -262,7 +263,8 @@ impl Auth for Etcd {
     ) -> RpcResult<AuthUserChangePasswordResponse> {
         let AuthUserChangePasswordRequest { name, password, hashed_password } = r.into_inner();
         let new = self.new_password(&password, &hashed_password).await?;
-        // Provisioning tools set the same password on each run. A new salt would end the user's logins and streams.
+        // Provisioning tools set the same password on each run. A new salt would end the user's logins and
+        // streams.
         let same = self.api.stored_password_if_same(&name, password).await?;
         let set = |_: &UserRecords, user: RingUser| {
             let is_kept = same.is_some() && user.password == same;

@@ -15,8 +15,9 @@ use ring::members::MemberState;
 use std::net::SocketAddr;
 use tonic::{Request, Response, Status, async_trait};
 
-/// Whether clients should know a member. As in etcd, one that does not respond stays a member: it may be this node that is
-/// cut off. It is dropped once a later process has taken its address, or the ring has replaced a durable one.
+/// Whether clients should know a member. As in etcd, one that does not respond stays a member: it may be this
+/// node that is cut off. It is dropped once a later process has taken its address, or the ring has replaced a
+/// durable one.
 fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
     let replaces = |other: &MemberView| {
         other.info.node.addr == member.info.node.addr
@@ -43,8 +44,9 @@ impl Etcd {
 
     /// Where a client reaches the same key space at a member.
     ///
-    /// A member's advertised address would lead the client of a bound listener into another key space. Members do not know each
-    /// other's listeners, so they are taken to use the same port. If the listener has an IP address of its own, theirs are unknown.
+    /// A member's advertised address would lead the client of a bound listener into another key space.
+    /// Members do not know each other's listeners, so they are taken to use the same port. If the listener
+    /// has an IP address of its own, theirs are unknown.
     fn client_address(&self, member: &MemberView, is_own: bool) -> Option<SocketAddr> {
         let Binding::Listener(listener) = self.binding else { return member.info.client_addr };
         let ip = listener.ip().to_canonical();
@@ -68,7 +70,8 @@ impl Etcd {
 impl Cluster for Etcd {
     async fn member_list(&self, _: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         let known = self.members().await?;
-        // After a long isolation the node has forgotten its peers. An error makes clients keep their endpoints.
+        // After a long isolation the node has forgotten its peers. An error makes clients keep their
+        // endpoints.
         let mut replicas = self.location().await?.replicas.into_iter().filter_map(|(_, owner)| owner);
         let has_forgotten = replicas.any(|owner| known.iter().all(|m| m.info.node.addr != owner.addr));
         if has_forgotten && self.leadership.proves_missing().await {

@@ -38,7 +38,8 @@ const LOGIN_PATHS: [&str; 5] = [
     "/auth/authenticate",
     "/etcdserverpb.Auth/Authenticate",
 ];
-/// These need a login only from a public address. Clients such as Patroni list the members before they authenticate.
+/// These need a login only from a public address. Clients such as Patroni list the members before they
+/// authenticate.
 const MEMBER_LIST_PATHS: [&str; 2] = ["/cluster/member/list", "/etcdserverpb.Cluster/MemberList"];
 
 /// The etcd API on a node's client port.

@@ -14,11 +14,13 @@ use store::StoreError;
 use store::collection::{KEYS_MAX, RESULT_BYTES_MAX};
 use tonic::Status;
 
-/// Only for requests with `hasleader` metadata, and for `Status`: clientv3 does not resume a watch after this error.
+/// Only for requests with `hasleader` metadata, and for `Status`: clientv3 does not resume a watch after this
+/// error.
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 pub(super) const STOPPED: &str = "etcdserver: server stopped";
-/// The node is joining or has left, so the request was not applied. This exact text makes clientv3 retry even a write
-/// at its next endpoint (`isSafeRetryMutableRPC`), so it must never be used for a request that may have been applied.
+/// The node is joining or has left, so the request was not applied. This exact text makes clientv3 retry even
+/// a write at its next endpoint (`isSafeRetryMutableRPC`), so it must never be used for a request that may
+/// have been applied.
 pub(super) const NOT_SERVING: &str = "there is no connection available";
 pub(super) const EMPTY_KEY: &str = "etcdserver: key is not provided";
 pub(super) const KEY_NOT_FOUND: &str = "etcdserver: key not found";
@@ -46,7 +48,8 @@ pub(super) fn not_implemented<T>(method: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("method {method} not implemented")))
 }
 
-/// The status for credentials that were not accepted. A node that cannot check them yet sends its clients to another.
+/// The status for credentials that were not accepted. A node that cannot check them yet sends its clients to
+/// another.
 pub(super) fn unless_not_loaded(report: &Diagnostic, refusal: Status) -> Status {
     if report.code == UNAUTHENTICATED { refusal } else { Status::unavailable(NOT_SERVING) }
 }

@@ -122,7 +122,8 @@ impl EtcdCall<'_> {
         }
         match self.caller.authorize_edit(&collection, &edit) {
             Ok(leases) if leases.is_empty() && !needs_admission(&collection) => {}
-            // Whether the caller may make the edit depends on the keys of its leases or on the registry, which have to be read first.
+            // Whether the caller may make the edit depends on the keys of its leases or on the registry,
+            // which have to be read first.
             Ok(_) => {
                 let etcd = self.endpoint.node.serve(self.responder.account(), self.caller, self.key_space);
                 return send_edit_after(

@@ -38,7 +38,8 @@ const STREAM_FORMAT: StreamFormat = StreamFormat {
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The folders of the methods whose names begin with these words. Other methods are in the folder of their service.
+/// The folders of the methods whose names begin with these words. Other methods are in the folder of their
+/// service.
 const FOLDERS: [(&str, &str); 5] = [
     ("Lease", "lease"),
     ("Member", "cluster/member"),
@@ -217,8 +218,8 @@ impl JsonGateway {
     }
 }
 
-/// Converts each JSON object of a body to a framed message, within the limits on operations and memory. An empty body is one
-/// empty message.
+/// Converts each JSON object of a body to a framed message, within the limits on operations and memory. An
+/// empty body is one empty message.
 pub fn encode(
     account: &Account,
     transcoder: &Transcoder,

@@ -11,13 +11,15 @@ use service::collections::Collections;
 use service::readiness::Readiness;
 use tokio::time::timeout;
 
-/// How long a liveness check waits to learn whether the key space is at its quota. Probes commonly time out after a second.
+/// How long a liveness check waits to learn whether the key space is at its quota. Probes commonly time out
+/// after a second.
 const LIVENESS_SUMMARY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A check with a path of its own.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Check {
-    /// A node may hold no replica of the collection, and a restart would not help it to reach one. So liveness reads no key.
+    /// A node may hold no replica of the collection, and a restart would not help it to reach one. So
+    /// liveness reads no key.
     Live,
     SerializableRead,
     LinearizableRead,
@@ -66,8 +68,9 @@ fn check_intact(status: &NodeStatus) -> Result<(), String> {
 }
 
 impl Etcd {
-    /// Why the node is unhealthy, if it is. `serializable=true` in the query makes this a liveness check that needs no quorum,
-    /// and `exclude=NOSPACE` ignores that alarm. Without `shows_reasons`, a failed check gives only its name.
+    /// Why the node is unhealthy, if it is. `serializable=true` in the query makes this a liveness check that
+    /// needs no quorum, and `exclude=NOSPACE` ignores that alarm. Without `shows_reasons`, a failed check
+    /// gives only its name.
     pub(super) async fn unhealthy(
         &self,
         readiness: &Readiness,

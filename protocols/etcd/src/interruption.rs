@@ -6,8 +6,8 @@ use core::future::pending;
 use tonic::{Code, Status};
 
 impl Etcd {
-    /// Completes with the status that ends a stream or a waiting call: the node stops, it has lost the leader that the client
-    /// requires, or the user has lost access or is bound to another key space.
+    /// Completes with the status that ends a stream or a waiting call: the node stops, it has lost the leader
+    /// that the client requires, or the user has lost access or is bound to another key space.
     pub(super) async fn interrupted(&self) -> Status {
         tokio::select! {
             biased;
@@ -28,7 +28,8 @@ impl Etcd {
                 Err(_) => {}
             }
             if self.is_rebound() {
-                // After UNAVAILABLE, clientv3 would resume its watches in the new key space at revisions of the old one.
+                // After UNAVAILABLE, clientv3 would resume its watches in the new key space at revisions of
+                // the old one.
                 return Status::permission_denied(DENIED);
             }
             if reloads.changed().await.is_err() {

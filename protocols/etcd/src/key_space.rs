@@ -52,7 +52,8 @@ impl Etcd {
         self.binding != Binding::Default
     }
 
-    /// Whether the user's binding has changed since the call began, so that a new call would get another key space.
+    /// Whether the user's binding has changed since the call began, so that a new call would get another key
+    /// space.
     pub(super) fn is_rebound(&self) -> bool {
         let now = self.api.handle().caller().etcd_key_space();
         match self.binding {
@@ -62,7 +63,8 @@ impl Etcd {
         }
     }
 
-    /// A login suffices for the status of the default key space. That of a tenant needs some permission in it.
+    /// A login suffices for the status of the default key space. That of a tenant needs some permission in
+    /// it.
     pub(super) fn check_status_permission(&self) -> Result<(), Status> {
         if !self.is_bound() {
             return Ok(());

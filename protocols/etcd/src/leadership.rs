@@ -38,7 +38,8 @@ use tonic::Status;
 
 /// How often a monitor checks whether the leader has been heard from.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A leader that has been silent for this long is probed. It answers the long poll of a hub every three seconds.
+/// A leader that has been silent for this long is probed. It answers the long poll of a hub every three
+/// seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// A monitor ends when its key space has had no call for this long, or at most twice as long.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
@@ -128,7 +129,8 @@ impl Monitors {
         loop {
             sleep(UNUSED_MAX).await;
             let in_use = &mut *self.in_use.lock();
-            // The map and the monitor's task have a pointer each. Only the holder of the lock can get a third.
+            // The map and the monitor's task have a pointer each. Only the holder of the lock can get a
+            // third.
             if !leadership.was_used.swap(false, Ordering::Relaxed) && Arc::strong_count(leadership) == 2 {
                 in_use.by_collection.remove(&leadership.collection);
                 in_use.member_changes.take_if(|_| in_use.by_collection.is_empty());
@@ -221,7 +223,8 @@ impl Leadership {
         }
     }
 
-    /// Completes with the status that ends a stream: the node has left, or has lost the leader that the client requires.
+    /// Completes with the status that ends a stream: the node has left, or has lost the leader that the
+    /// client requires.
     pub(super) async fn ends_streams(&self, requires_leader: bool) -> Status {
         let ends = |state| match state {
             LeaderState::Stopping | LeaderState::Left => true,

@@ -18,7 +18,8 @@ pub(super) fn request_check(account: Account, operations_max: usize) -> RequestC
     RequestCheck::new(move |path, message| admit(&account, path, message, operations_max))
 }
 
-/// Checks the number of operations in the request of the method at `path`, and holds the memory that decoding it takes.
+/// Checks the number of operations in the request of the method at `path`, and holds the memory that decoding
+/// it takes.
 pub fn admit(account: &Account, path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
     if message.len() < SCANNED_BYTES_MIN {
         return Ok(());

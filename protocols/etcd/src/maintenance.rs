@@ -33,8 +33,8 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-/// The newest version of etcd whose calls and fields are served. Clients choose their calls by it, and kubeadm refuses an old
-/// one.
+/// The newest version of etcd whose calls and fields are served. Clients choose their calls by it, and
+/// kubeadm refuses an old one.
 pub(super) const VERSION: &str = "3.7.0";
 /// Clients accept a snapshot as complete if it is a multiple of this size, followed by a checksum.
 const SNAPSHOT_BLOCK: usize = 512;
@@ -79,8 +79,8 @@ impl Etcd {
         Some(CollectionSummary { revision: queried.revision, ..*summary })
     }
 
-    /// The node that leads the collection. Without a summary, a node that has no replica names the live replica that is preferred as
-    /// the leader.
+    /// The node that leads the collection. Without a summary, a node that has no replica names the live
+    /// replica that is preferred as the leader.
     async fn leader(&self, summary: Option<&CollectionSummary>) -> Result<u64, Status> {
         if let Some(leader) = summary.and_then(|summary| summary.leader) {
             return Ok(leader.id.0);
@@ -121,9 +121,9 @@ impl Etcd {
         stale.ok().and_then(Result::ok).max(self.leadership.last_revision())
     }
 
-    /// A NOSPACE alarm for each member whose memory is full; in a bound key space, only for those that hold it. A full disk raises
-    /// one only if the collection's members with space are no quorum, since writes go on until then. A key space at its quota raises
-    /// one for its leader.
+    /// A NOSPACE alarm for each member whose memory is full; in a bound key space, only for those that hold
+    /// it. A full disk raises one only if the collection's members with space are no quorum, since writes go
+    /// on until then. A key space at its quota raises one for its leader.
     pub(super) async fn alarms(
         &self,
         summary: Option<&CollectionSummary>,

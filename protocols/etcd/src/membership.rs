@@ -10,7 +10,8 @@ use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Signals each change of a member's state or of this node's suspicion of it. Ends when the last receiver is gone.
+/// Signals each change of a member's state or of this node's suspicion of it. Ends when the last receiver is
+/// gone.
 pub(super) async fn report_changes(node: NodeHandle, changes: watch::Sender<()>) {
     let mut last = None;
     while !changes.is_closed() {

@@ -75,8 +75,8 @@ impl Protocol for EtcdProtocol {
     }
 }
 
-/// Whether a request queues for a lock or an election of the JSON gateway. End of file cancels it at once, as in etcd: a client that
-/// has gone must not be granted the lock.
+/// Whether a request queues for a lock or an election of the JSON gateway. End of file cancels it at once, as
+/// in etcd: a client that has gone must not be granted the lock.
 fn waits_for_a_lock(path: &str) -> bool {
     path.ends_with("/lock/lock") || path.ends_with("/election/campaign")
 }

@@ -24,7 +24,8 @@ pub(super) fn framed_range(header: ResponseHeader, ranged: &RangeResult) -> Byte
     encode(header, ranged, 0, BytesMut::extend_from_slice).freeze()
 }
 
-/// The same in three buffers, of which the second is the stored value, if the range has one item with a string or bytes.
+/// The same in three buffers, of which the second is the stored value, if the range has one item with a
+/// string or bytes.
 pub(super) fn framed_shared(header: ResponseHeader, ranged: &RangeResult) -> Option<[Bytes; 3]> {
     let content = encoding_of(only_plain_value(&ranged.items)?).slice(1..);
     let mut head_bytes = 0;
@@ -39,7 +40,8 @@ pub(super) fn only_plain_value(items: &[CollectionItem]) -> Option<&Value> {
     if matches!(value.type_name(), "string" | "bytes") { Some(value) } else { None }
 }
 
-/// Encodes the response. `put_value` is called at the place of each value, and leaves out `omitted_bytes` in all.
+/// Encodes the response. `put_value` is called at the place of each value, and leaves out `omitted_bytes` in
+/// all.
 fn encode(
     header: ResponseHeader,
     ranged: &RangeResult,
@@ -96,7 +98,8 @@ impl<'a> BorrowedKeyValue<'a> {
         BorrowedKeyValue { size_bytes, ..kv }
     }
 
-    /// The fields of `mvccpb.KeyValue` in order, each as a varint and the bytes after it. One whose varint is 0 is not sent.
+    /// The fields of `mvccpb.KeyValue` in order, each as a varint and the bytes after it. One whose varint is
+    /// 0 is not sent.
     fn fields(&self) -> [(u64, &[u8]); 6] {
         let CollectionItem { key, create_revision, mod_revision, version, lease, .. } = self.item;
         [

@@ -20,11 +20,12 @@ use store::collection::{
 use store::{Key, LeaseId, Value};
 use tonic::Status;
 
-/// The longest JSON that is compared with typed values. Parsing it takes many times its size, on the thread of the request.
+/// The longest JSON that is compared with typed values. Parsing it takes many times its size, on the thread
+/// of the request.
 const TYPED_OPERAND_BYTES_MAX: usize = 256 << 10;
 
-/// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it stays with one
-/// member, so these prefer a current answer.
+/// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it
+/// stays with one member, so these prefer a current answer.
 pub(super) const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
 
 /// How stale the response to a range may be.

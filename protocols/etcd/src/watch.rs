@@ -50,7 +50,8 @@ use tonic::{Code, Status, Streaming};
 pub(crate) const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
 /// The pause between attempts to reach the leader for watchers that were created without one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The leader responds to the hub every three seconds even if nothing changes. After this silence the hub may be stale.
+/// The leader responds to the hub every three seconds even if nothing changes. After this silence the hub may
+/// be stale.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The approximate size limit of a response. A single revision may exceed it, or a single event if the
 /// client accepts fragments.
@@ -180,7 +181,8 @@ struct WatcherState {
     _memory: Grant,
 }
 
-/// A watcher that was created without a leader. It gets its cursor when the leader has told the current revision.
+/// A watcher that was created without a leader. It gets its cursor when the leader has told the current
+/// revision.
 struct WaitingWatcher {
     watcher: Arc<Watcher>,
     from: u64,
@@ -363,7 +365,8 @@ impl WatchStreamTask {
             self.start(watcher, (from > 0).then_some(from), memory, &subscription);
             return Ok(());
         }
-        // Without any revision to start from, the watcher could miss events. Its client tries another endpoint.
+        // Without any revision to start from, the watcher could miss events. Its client tries another
+        // endpoint.
         let known = etcd.revision_without_leader().await.or((from > 0).then_some(1));
         let known = known.ok_or_else(|| Status::unavailable(TIMED_OUT))?;
         self.send(WatchResponse { created: true, ..watcher.response(known) });
@@ -433,7 +436,8 @@ impl WatchStreamTask {
         let include_previous = self.lagging().any(|w| w.watcher.include_previous);
         let client = Arc::clone(&self.client);
         Some(Box::pin(async move {
-            // The history has the changes of all keys. Each watcher is checked before it gets those in its range.
+            // The history has the changes of all keys. Each watcher is checked before it gets those in its
+            // range.
             (after, client.etcd.collections().history(&client.etcd.collection, after, include_previous).await)
         }))
     }
@@ -478,8 +482,8 @@ impl WatchStreamTask {
         }
     }
 
-    /// Calls `notify`, with delivery paused, with each watcher and the revision up to which it has everything.
-    /// Does nothing while a watcher is behind or this node's view may be stale.
+    /// Calls `notify`, with delivery paused, with each watcher and the revision up to which it has
+    /// everything. Does nothing while a watcher is behind or this node's view may be stale.
     fn when_synced(&self, notify: impl FnOnce(&mut dyn Iterator<Item = (&WatcherState, u64)>)) {
         let is_synced = self.behind.is_empty() && self.waiting.is_empty();
         let Some(any) = self.watchers.values().next().filter(|_| is_synced) else { return };
@@ -549,7 +553,8 @@ impl Etcd {
         }
     }
 
-    /// Subscribes to the hub as soon as a leader responds. The watchers' permissions are checked before they get events.
+    /// Subscribes to the hub as soon as a leader responds. The watchers' permissions are checked before they
+    /// get events.
     async fn subscribe_when_led(self) -> Result<Subscription, Status> {
         let collections = self.collections().on_behalf_of(Caller::default());
         loop {

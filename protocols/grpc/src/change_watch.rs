@@ -22,8 +22,8 @@ use tonic::Status;
 /// An interval is lengthened by this fraction, which covers a client whose clock runs faster.
 const DRIFT_DIVISOR: u32 = 1000;
 
-/// Measures the intervals between the responses of a stream. If their sum fell behind the client's clock, the client
-/// would report a lag that it does not have.
+/// Measures the intervals between the responses of a stream. If their sum fell behind the client's clock, the
+/// client would report a lag that it does not have.
 struct Intervals(Instant, SystemTime);
 
 impl Intervals {

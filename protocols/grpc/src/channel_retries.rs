@@ -24,7 +24,8 @@ pub(crate) fn is_repeated<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(PREVIOUS_ATTEMPTS)
 }
 
-/// The same for the headers of a call on the fast path, where parsing the name for each call would cost too much.
+/// The same for the headers of a call on the fast path, where parsing the name for each call would cost too
+/// much.
 pub(crate) fn has_previous_attempts(headers: &HeaderMap) -> bool {
     static NAME: HeaderName = HeaderName::from_static(PREVIOUS_ATTEMPTS);
     headers.contains_key(&NAME)

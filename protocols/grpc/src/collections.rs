@@ -36,8 +36,8 @@ use tonic::{Request, Response, Status, async_trait};
 
 /// How often an idle watch reports its revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// A watch ends if its node has not heard from the collection's leader for this long, so that the client fails over. The
-/// leader answers every three seconds even if nothing changes.
+/// A watch ends if its node has not heard from the collection's leader for this long, so that the client
+/// fails over. The leader answers every three seconds even if nothing changes.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
 /// Validates a collection's name.
@@ -344,8 +344,8 @@ impl GrpcApi {
         self.info().peers.as_ref().and_then(|peers| peers.ring())
     }
 
-    /// Sends the events of a watch that began in `ring`, and returns why it ended. A filter comes with whether the client
-    /// wants the previous values.
+    /// Sends the events of a watch that began in `ring`, and returns why it ended. A filter comes with
+    /// whether the client wants the previous values.
     async fn stream_watch(
         &self,
         mut watch: Watch,

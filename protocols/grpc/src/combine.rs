@@ -51,7 +51,8 @@ struct Answers {
     response: BytesMut,
     response_grant: Grant,
     unanswered: usize,
-    /// The memory of each call, and that of all unanswered ones. A call that is stuck must not keep the others charged.
+    /// The memory of each call, and that of all unanswered ones. A call that is stuck must not keep the
+    /// others charged.
     call_bytes: Vec<usize>,
     unanswered_bytes: usize,
     calls_grant: Grant,
@@ -104,7 +105,8 @@ impl Answers {
         message::encode(RESULTS_FIELD, &result, &mut self.response);
     }
 
-    /// The size of a buffer that has room for `bytes` more. It grows in steps, so that the budget is rarely asked.
+    /// The size of a buffer that has room for `bytes` more. It grows in steps, so that the budget is rarely
+    /// asked.
     fn capacity_for(&self, bytes: usize) -> usize {
         let needed = self.response.len().max(PREFIX_BYTES) + bytes;
         needed.next_power_of_two().max(Class::Responses.free_bytes()).max(self.response_grant.bytes())
@@ -134,7 +136,8 @@ impl Answers {
         let mut grant = core::mem::replace(&mut self.response_grant, self.account.grant(Class::Responses));
         self.calls_grant.force(self.unanswered_bytes);
         if message.len() < Class::Responses.free_bytes() / 2 {
-            // The budget does not count so small a buffer, and several can wait for a client that does not read.
+            // The budget does not count so small a buffer, and several can wait for a client that does not
+            // read.
             message = BytesMut::from(&message[..]);
             grant.force(0);
         }
@@ -158,7 +161,8 @@ impl GrpcApi {
         let request_timeout = deadline::from_headers(request.metadata().as_ref());
         let (parent, calls) = (self.parent(&request), request.into_inner().calls);
         let mut answers = Answers::new(self.account(), &calls)?;
-        // The channel has room for a message for each call and for the status, so that every reply is charged at once.
+        // The channel has room for a message for each call and for the status, so that every reply is charged
+        // at once.
         let (responses, stream) = mpsc::channel(calls.len() + 1);
         let api = self.clone();
         task::spawn(async move {

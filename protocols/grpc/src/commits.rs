@@ -119,7 +119,8 @@ impl GrpcApi {
             return Err(invalid("the point is malformed", "no node has returned these bytes", fix));
         }
         let mut log = decode_log(account, &r.log, false)?;
-        // The conclusion of a commit with a point compares every version, so the core need not know about checks.
+        // The conclusion of a commit with a point compares every version, so the core need not know about
+        // checks.
         self.take_checks(&mut r.operations, &mut log)?;
         let (mut steps, mut operations) = (Vec::new(), Vec::new());
         for op in r.operations {

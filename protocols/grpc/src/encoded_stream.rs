@@ -55,14 +55,16 @@ pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body
     response
 }
 
-/// Runs a watch in a task of its own, which holds `waiter`. `send` passes on its messages, and returns why it has ended.
+/// Runs a watch in a task of its own, which holds `waiter`. `send` passes on its messages, and returns why it
+/// has ended.
 pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
     api: &GrpcApi,
     waiter: Grant,
     send: impl FnOnce(GrpcApi, Sender<Result<Encoded, Status>>) -> F,
 ) -> tonic::Response<Empty<T>> {
     api.account().begin_watch();
-    // Backpressure: responses are built only as fast as the client reads them. The second place is for the final error.
+    // Backpressure: responses are built only as fast as the client reads them. The second place is for the
+    // final error.
     let (responses, stream) = mpsc::channel(2);
     let last = responses.clone().try_reserve_owned().expect("the channel is new");
     let (shutdown, sending) = (api.info().shutdown.clone(), send(api.clone(), responses.clone()));
@@ -78,7 +80,8 @@ pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
     response(stream)
 }
 
-/// Watchers that wake together each encode their own copy of an event, so they take turns. The grant is empty if none has come.
+/// Watchers that wake together each encode their own copy of an event, so they take turns. The grant is empty
+/// if none has come.
 pub(crate) async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
     let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
     while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {

@@ -269,8 +269,8 @@ impl Protocol for GrpcEndpoint {
     }
 }
 
-/// Keeps the gRPC health status of each service current. The empty name stands for the whole server, and says whether
-/// keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
+/// Keeps the gRPC health status of each service current. The empty name stands for the whole server, and says
+/// whether keys can be read and written. `kvnode.v1.Cluster` is available even while the node is not ready.
 async fn publish_health(mut health: watch::Receiver<Health>, reporter: HealthReporter) {
     let serving_status = |serves| if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
     loop {

@@ -71,8 +71,8 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
     })
 }
 
-/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, of a range,
-/// which ends when its client leaves, or of the registry, whose edits start tasks.
+/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors
+/// differ, of a range, which ends when its client leaves, or of the registry, whose edits start tasks.
 pub(crate) fn declines(path: &str, is_repeated: bool, message: &[u8]) -> bool {
     let is_registry = |name: &str| !name.is_empty() && needs_admission(&Key::new(name.as_bytes()));
     match path {

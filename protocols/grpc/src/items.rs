@@ -77,7 +77,8 @@ pub(crate) fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::Item
 }
 
 impl GrpcApi {
-    /// Takes the operations of the kind `item` out of a call's. Also returns, for each that has a result, whether it is one.
+    /// Takes the operations of the kind `item` out of a call's. Also returns, for each that has a result,
+    /// whether it is one.
     pub(crate) fn take_items(
         &self,
         operations: &mut Vec<v1::Operation>,

@@ -34,7 +34,8 @@ const TEXT_FACTOR: usize = 2;
 const OPTIONS: Options = Options {
     ignores_unknown_fields: false,
     writes_defaults: true,
-    // A script's unset variable easily becomes `null`, which must stand neither for the empty key nor for all keys.
+    // A script's unset variable easily becomes `null`, which must stand neither for the empty key nor for all
+    // keys.
     required_fields: &[
         (".key", r#"expected a key, or "" for the empty key"#),
         (".span", r#"expected key, prefix or from_to; {"prefix": ""} means all keys"#),
@@ -81,7 +82,8 @@ impl JsonMethods {
         self.0.get(path)
     }
 
-    /// The error for a path without a method. It lists the methods of the path's service, or else all of them.
+    /// The error for a path without a method. It lists the methods of the path's service, or else all of
+    /// them.
     pub(crate) fn unknown(&self, path: &str) -> Diagnostic {
         let service =
             |path: &str| path.trim_start_matches(PREFIX).split('/').next().map(str::to_ascii_lowercase);
@@ -118,7 +120,8 @@ fn snake_case(name: &str) -> String {
 }
 
 impl JsonMethod {
-    /// Answers a request. `service` is the method's gRPC service, whose messages have at most `message_bytes_max`.
+    /// Answers a request. `service` is the method's gRPC service, whose messages have at most
+    /// `message_bytes_max`.
     pub(crate) async fn answer(
         &self,
         request: Request<ClientBody>,
@@ -162,7 +165,8 @@ impl JsonMethod {
         drain_request(answer, body)
     }
 
-    /// Converts a body to a message with gRPC's prefix, if the account has room for that. An empty body is `{}`.
+    /// Converts a body to a message with gRPC's prefix, if the account has room for that. An empty body is
+    /// `{}`.
     pub fn encode(&self, account: &Account, body: &[u8]) -> Result<Bytes, ApiError> {
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
         account

@@ -68,7 +68,8 @@ impl GrpcApi {
             Some(_) | None => 0,
         };
         if runtime::offload::is_large(flat_bytes) {
-            // The message's buffer has just been freed. If it stayed resident, the value would take its size three times.
+            // The message's buffer has just been freed. If it stayed resident, the value would take its size
+            // three times.
             self.account().trim_before_copying();
         }
         let value = value_from_wire(value).map_err(malformed)?;
@@ -412,7 +413,8 @@ fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
     Ok(v1::PutResponse { version: change_result(key, reply)?.0 })
 }
 
-/// Converts the reply to a write of a key that must exist. If the write names a version, a missing key is a conflict.
+/// Converts the reply to a write of a key that must exist. If the write names a version, a missing key is a
+/// conflict.
 pub(super) fn finish_existing(condition: Condition) -> fn(&str, Reply) -> Result<v1::PutResponse, ApiError> {
     match condition {
         Condition::Version(_) => finish_put,

@@ -44,7 +44,8 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
         return Ok(0);
     }
     let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
-    // The operation that carries an item log does not count. Only the decoded request shows whether it has one.
+    // The operation that carries an item log does not count. Only the decoded request shows whether it has
+    // one.
     if path != EXECUTE || tally.operations > operations_max + 1 {
         check_operations(path, tally.operations, operations_max)?;
     }
@@ -55,7 +56,8 @@ pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) ->
     Ok(tally.decoded_bytes)
 }
 
-/// Refuses a request without running it. For a retried commit the outcome is unknown: the first attempt may have committed.
+/// Refuses a request without running it. For a retried commit the outcome is unknown: the first attempt may
+/// have committed.
 pub(super) fn refusal_of_unread(is_repeated_commit: bool, report: impl Into<ApiError>) -> ApiError {
     if is_repeated_commit { failure(&Failure::Unknown { waited: Duration::ZERO }, "") } else { report.into() }
 }

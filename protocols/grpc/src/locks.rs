@@ -21,7 +21,8 @@ use service::error::collection_error;
 use store::collection::{KeyRange, Op, Txn, TxnOpResult};
 use store::{Key, LeaseId, Value};
 
-/// A waiter reads its own entry this often. That ends the call if the node is cut off or the user has lost access.
+/// A waiter reads its own entry this often. That ends the call if the node is cut off or the user has lost
+/// access.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Validates the fields that name a place in a queue.

@@ -32,7 +32,8 @@ impl GrpcApi {
         Ok((step, finish))
     }
 
-    /// The key and the version of an operation of the kind `check`. `None` for any other, and for one with two kinds.
+    /// The key and the version of an operation of the kind `check`. `None` for any other, and for one with
+    /// two kinds.
     pub(crate) fn check_of(&self, op: &v1::Operation) -> Result<Option<(Key, u64)>, ApiError> {
         let Some(check) = &op.check else { return Ok(None) };
         if *op != (v1::Operation { check: Some(check.clone()), ..Default::default() }) {
@@ -41,7 +42,8 @@ impl GrpcApi {
         Ok(Some((self.check_key(&check.key)?, check.version)))
     }
 
-    /// Moves the checks at the start of a commit's operations into its log, as reads. Returns whether there are any.
+    /// Moves the checks at the start of a commit's operations into its log, as reads. Returns whether there
+    /// are any.
     pub(crate) fn take_checks(
         &self,
         operations: &mut Vec<v1::Operation>,

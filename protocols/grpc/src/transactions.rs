@@ -59,7 +59,8 @@ impl GrpcApi {
             steps.push(step);
             finishes.push(finish);
         }
-        // All values that such a call reads go into its response. Those beyond `VALUES_BYTES_MAX` are omitted instead.
+        // All values that such a call reads go into its response. Those beyond `VALUES_BYTES_MAX` are omitted
+        // instead.
         let only_gets =
             op.is_none() && log.entries.is_empty() && steps.iter().all(|step| step.change.is_none());
         let response_bytes_max =

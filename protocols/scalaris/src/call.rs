@@ -404,8 +404,9 @@ fn request(name: &str, inner: &Json) -> Result<Request, CallError> {
     Ok(Request::Operation(k, Operation::Edit(edit)))
 }
 
-/// Accepts untyped values, which Scalaris' Python client sends for test_and_set although Scalaris rejects them.
-/// Anything shaped like a typed value must be a valid one, so that malformed bytes are not stored as an object.
+/// Accepts untyped values, which Scalaris' Python client sends for test_and_set although Scalaris rejects
+/// them. Anything shaped like a typed value must be a valid one, so that malformed bytes are not stored as an
+/// object.
 fn typed_or_raw(json: &Json) -> Result<Value, CallError> {
     if is_typed(json) { value_of_typed(json) } else { value_of_json(json) }
 }

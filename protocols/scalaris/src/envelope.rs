@@ -86,8 +86,8 @@ pub fn calls(page: Page, kind: ContentKind, bytes: &[u8]) -> Calls {
     calls_within(page, kind, bytes, &|_| Ok(()))
 }
 
-/// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation fails,
-/// its error is the response.
+/// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation
+/// fails, its error is the response.
 pub fn calls_within(page: Page, kind: ContentKind, bytes: impl AsRef<[u8]>, reserve: Reserve<'_>) -> Calls {
     let json = body::text(kind, bytes.as_ref())
         .ok_or_else(|| Error::standard(-32700))

@@ -33,7 +33,8 @@ pub enum Json {
     Array(Vec<Json>),
     /// An object; a name may occur twice.
     Object(Vec<(String, Json)>),
-    /// An object that is already written as text, which is far smaller than its tree. The parser never returns it.
+    /// An object that is already written as text, which is far smaller than its tree. The parser never
+    /// returns it.
     Serialized(Box<str>),
 }
 

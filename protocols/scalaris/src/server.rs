@@ -73,7 +73,8 @@ impl Server {
         Executor::new(&self.api, Equality::Typed)
     }
 
-    /// Holds the memory for results of a list that take `bytes` as JSON. They exist as text until they are copied into the body.
+    /// Holds the memory for results of a list that take `bytes` as JSON. They exist as text until they are
+    /// copied into the body.
     fn hold_results(&self, bytes: usize) -> Result<(), Error> {
         Ok(self.api.account().hold(Class::Responses, 2 * bytes)?)
     }

@@ -110,7 +110,8 @@ pub fn typed_of_value(value: &Value) -> Result<Json, Unrepresentable> {
     Ok(Json::Serialized(String::from_utf8(out).unwrap_or_default().into()))
 }
 
-/// The approximate size of a value as JSON. A control character takes six bytes, which also covers the tags inside lists and objects.
+/// The approximate size of a value as JSON. A control character takes six bytes, which also covers the tags
+/// inside lists and objects.
 pub(crate) fn json_bytes(value: &Value) -> usize {
     if let Some(bytes) = value.as_binary() {
         return bytes.len().div_ceil(3) * 4;

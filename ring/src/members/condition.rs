@@ -160,12 +160,14 @@ impl MemberCondition {
         self.is_proved_dead || self.life == Life::Left || self.contact == Contact::Gone
     }
 
-    /// Whether a leader of this rank should hand over to it. Only an urgent handover goes to one that is catching up.
+    /// Whether a leader of this rank should hand over to it. Only an urgent handover goes to one that is
+    /// catching up.
     pub fn can_succeed(self, leader: LeaderRank) -> bool {
         self.rank() < leader && (leader > LeaderRank::Degraded || !self.is_catching_up)
     }
 
-    /// The order in which members should lead now, lowest first. One that is catching up precedes only those that would hand over to it.
+    /// The order in which members should lead now, lowest first. One that is catching up precedes only those
+    /// that would hand over to it.
     pub fn leader_key(self) -> (LeaderRank, bool, LeaderRank) {
         (self.rank().max(LeaderRank::Degraded), self.is_catching_up, self.rank())
     }

@@ -94,8 +94,8 @@ impl DetectorConfig {
     }
 }
 
-/// How much longer a member may be silent because of its round trip: one for the answer, and two for TCP to notice and
-/// repair a loss.
+/// How much longer a member may be silent because of its round trip: one for the answer, and two for TCP to
+/// notice and repair a loss.
 pub(super) fn allowance(round_trip: Option<Duration>) -> Duration {
     round_trip.unwrap_or(ROUND_TRIP_ASSUMED) * 3
 }
@@ -152,8 +152,8 @@ impl ProbeState {
         }
     }
 
-    /// Whether the ack of the last ping may still be on its way. The round trip is also long when many nodes share a CPU,
-    /// and retrying earlier would make it longer.
+    /// Whether the ack of the last ping may still be on its way. The round trip is also long when many nodes
+    /// share a CPU, and retrying earlier would make it longer.
     pub(super) fn is_ack_expected(&self, now: Time) -> bool {
         self.pings > 0 && now.since(self.pinged_at) < for_retries(self.round_trip.unwrap_or_default()) * 5 / 4
     }

@@ -22,7 +22,8 @@ const DETOURS_MAX: usize = 64;
 const PINGS_BEFORE_USE: u32 = 3;
 /// A death and its refutation take up to this many times `dead_after` to cross several members by gossip.
 const REFUTATION_TIMEOUTS: u32 = 12;
-/// The detour to a dead member is kept for this many times `dead_after`, which spans several rounds of anti-entropy.
+/// The detour to a dead member is kept for this many times `dead_after`, which spans several rounds of
+/// anti-entropy.
 const GRACE_TIMEOUTS: u32 = 4;
 
 /// The way to a member through a relay.
@@ -48,8 +49,9 @@ impl Members {
         self.relay_candidates = candidates;
     }
 
-    /// Records that a message or an ack from `member` has arrived through `via`. A slow relay keeps delivering its backlog
-    /// after it was replaced, and its acks overtake that backlog. So it returns only if the better one has fallen silent.
+    /// Records that a message or an ack from `member` has arrived through `via`. A slow relay keeps
+    /// delivering its backlog after it was replaced, and its acks overtake that backlog. So it returns only
+    /// if the better one has fallen silent.
     pub fn record_detour(&mut self, now: Time, member: NodeId, via: NodeId) {
         let has_better = self.detours.get(&member).is_some_and(|d| {
             self.is_better_relay(d.via, via) && now.since(d.heard_at) < self.config.suspect_after
@@ -129,8 +131,8 @@ impl Members {
         lasting.map(|(id, _)| *id).filter(|id| self.is_live(*id))
     }
 
-    /// The members that others reach and this node does not, not even through a relay. They leave its pings unanswered,
-    /// yet refute their death in gossip.
+    /// The members that others reach and this node does not, not even through a relay. They leave its pings
+    /// unanswered, yet refute their death in gossip.
     pub fn out_of_reach(&self, now: Time) -> impl Iterator<Item = &Member> {
         self.iter().filter(move |m| {
             let contact = m.probe_state.as_ref().map(|p| p.contact(&self.config, now));

@@ -168,8 +168,8 @@ impl Members {
         self.send(to, Gossip::Digest { entries, has_data: self.has_data });
     }
 
-    /// The updates to piggyback on one message. A member that does not answer is pinged so often that it would use up all
-    /// their transmissions, so it gets none while another member does answer.
+    /// The updates to piggyback on one message. A member that does not answer is pinged so often that it
+    /// would use up all their transmissions, so it gets none while another member does answer.
     pub(super) fn updates_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
         if self.get(to).is_some_and(|m| !self.answers_directly(m))
             && self.iter().any(|m| self.answers_directly(m))

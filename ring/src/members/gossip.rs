@@ -97,8 +97,8 @@ pub(super) struct UpdateQueue {
 }
 
 impl UpdateQueue {
-    /// Queues an update about `id`, unless only its figures have changed. A queued membership change keeps its priority if a
-    /// report follows.
+    /// Queues an update about `id`, unless only its figures have changed. A queued membership change keeps
+    /// its priority if a report follows.
     pub(super) fn push(&mut self, id: NodeId, change: EntryChange) {
         if change == EntryChange::Figures {
             return;

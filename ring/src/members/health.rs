@@ -24,7 +24,8 @@ pub struct Health {
     pub wants_replacement: bool,
     /// The number of replicas that it should hold and has no room for.
     pub replicas_refused: u32,
-    /// The number of partitions that it leads, and that lack a member: its replacement has no room or no snapshot yet.
+    /// The number of partitions that it leads, and that lack a member: its replacement has no room or no
+    /// snapshot yet.
     pub partitions_short: u32,
     /// How many more members each of those partitions can lose, at least.
     pub short_tolerates: u8,

@@ -51,8 +51,8 @@ impl Members {
         Some(holders.into_iter().map(|m| (m.position, m.node)).collect())
     }
 
-    /// The memory-only members. Of several with one address only the newest is included, since the others cannot
-    /// still be running there.
+    /// The memory-only members. Of several with one address only the newest is included, since the others
+    /// cannot still be running there.
     fn memory_members(&self) -> Vec<&MemberInfo> {
         let mut others: Vec<&Member> =
             self.iter().filter(|m| m.is_in_ring() && m.info.node.addr != self.me.node.addr).collect();
@@ -62,7 +62,8 @@ impl Members {
         all.filter(|m| m.node.id.kind() == NodeKind::Memory).collect()
     }
 
-    /// The durable members that are declared dead. They can return, so only a full table forgets one, once it is replaced.
+    /// The durable members that are declared dead. They can return, so only a full table forgets one, once it
+    /// is replaced.
     pub fn absent(&self) -> impl Iterator<Item = &Member> + Clone {
         self.iter().filter(|m| m.is_absent())
     }
@@ -83,8 +84,8 @@ impl Members {
         }
     }
 
-    /// Extends the grace period of an absent member that has read more of its data directory than before. A start that hangs
-    /// or keeps crashing gets no further, and a replacement that has begun is not reversed.
+    /// Extends the grace period of an absent member that has read more of its data directory than before. A
+    /// start that hangs or keeps crashing gets no further, and a replacement that has begun is not reversed.
     pub fn record_loading(&mut self, now: Time, id: NodeId, loaded_bytes: u64, replace_after: Duration) {
         if let Some(m) = self.table.others.get_mut(&id)
             && m.is_in_grace_period(now, replace_after)

@@ -125,8 +125,8 @@ impl MemberInfo {
 /// What has changed in a member's entry, which decides how the change spreads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EntryChange {
-    /// Only its counts of keys and bytes or its load, which every write changes. The member tells those that it monitors.
-    /// The others get the entry in reply to a digest, which avoids duplicates.
+    /// Only its counts of keys and bytes or its load, which every write changes. The member tells those that
+    /// it monitors. The others get the entry in reply to a digest, which avoids duplicates.
     Figures,
     /// Something else on which the placement does not depend. It is also piggybacked on probes.
     Report,

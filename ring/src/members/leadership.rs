@@ -12,7 +12,8 @@ pub struct Leadership {
     pub fitness: Fitness,
     /// The partitions that it leads.
     pub claims: Claims,
-    /// Whether it has dropped an index for lack of memory, so that it scans for the finds that it serves as leader.
+    /// Whether it has dropped an index for lack of memory, so that it scans for the finds that it serves as
+    /// leader.
     pub lacks_index: bool,
 }
 

@@ -133,7 +133,8 @@ impl Members {
         }
     }
 
-    /// Starts probing a member, unless that is under way. The caller has reason to doubt that it can be reached.
+    /// Starts probing a member, unless that is under way. The caller has reason to doubt that it can be
+    /// reached.
     pub fn probe(&mut self, now: Time, id: NodeId) {
         if self.get(id).is_some_and(|m| m.is_in_ring() && m.probe_state.is_none()) {
             self.ping(now, id);
@@ -221,7 +222,8 @@ impl Members {
             let Some(m) = self.table.others.get_mut(&id) else { continue };
             let Some(probe_state) = m.probe_state.as_mut() else { continue };
             probe_state.round_trip = round_trip;
-            // Only a monitored member has been pinged again and again, and a returned one could not answer earlier.
+            // Only a monitored member has been pinged again and again, and a returned one could not answer
+            // earlier.
             probe_state.unanswered_since = m
                 .unanswered_since
                 .filter(|_| self.schedule.monitored.contains(&id))
@@ -354,7 +356,8 @@ impl Members {
         self.send(to, Gossip::Ping { probe, updates, has_data: self.has_data });
     }
 
-    /// Asks relays to ping a member: first the relay that last reached it, then candidates, then random members.
+    /// Asks relays to ping a member: first the relay that last reached it, then candidates, then random
+    /// members.
     fn probe_indirectly(&mut self, id: NodeId) {
         let last_relay = self.get(id).and_then(|m| m.last_relay).filter(|v| *v != id && self.is_live(*v));
         let mut candidates: Vec<NodeId> =
@@ -394,8 +397,9 @@ impl Members {
         }
     }
 
-    /// Handles a death report about a member with recent contact. Tells the member, so that it refutes, and sends the local
-    /// entry to the reporter. If the link to the member is broken, its relay gets the report and does the same.
+    /// Handles a death report about a member with recent contact. Tells the member, so that it refutes, and
+    /// sends the local entry to the reporter. If the link to the member is broken, its relay gets the report
+    /// and does the same.
     pub(super) fn challenge_death_report(
         &mut self,
         now: Time,

@@ -11,7 +11,8 @@ use crate::time::Time;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-/// What timeouts assume for a round trip that has not been measured: 600 ms, and a share of setting up the connection.
+/// What timeouts assume for a round trip that has not been measured: 600 ms, and a share of setting up the
+/// connection.
 pub const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(800);
 
 /// The most unanswered pings that are remembered.
@@ -29,7 +30,8 @@ const DISTANCE_PERIOD: Duration = Duration::from_secs(6);
 
 /// The round trip to allow for before something is tried again, or by another way.
 ///
-/// A link that congests and then breaks keeps its last estimate. Unlike a suspicion, an early retry does no harm.
+/// A link that congests and then breaks keeps its last estimate. Unlike a suspicion, an early retry does no
+/// harm.
 pub fn for_retries(round_trip: Duration) -> Duration {
     round_trip.min(ROUND_TRIP_ASSUMED)
 }
@@ -53,7 +55,8 @@ impl RoundTrips {
         self.in_flight.push_back((probe, now));
     }
 
-    /// Returns the new estimate, if the ack yields a sample. A jump counts at once, until the next sample refutes it.
+    /// Returns the new estimate, if the ack yields a sample. A jump counts at once, until the next sample
+    /// refutes it.
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) -> Option<Duration> {
         let (_, sent) = self.in_flight.iter().find(|(p, _)| *p == probe)?;
         let sample = now.since(*sent).min(SAMPLE_MAX);

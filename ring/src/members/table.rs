@@ -106,8 +106,8 @@ impl Member {
         self.is_absent() && !self.holds_nothing
     }
 
-    /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew of it,
-    /// it probably has been replaced.
+    /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew
+    /// of it, it probably has been replaced.
     pub fn is_in_grace_period(&self, now: Time, replace_after: Duration) -> bool {
         let since = self.loaded.map_or(self.since, |(_, at)| at);
         self.is_absent() && !self.is_second_hand && !self.has_lost_place && now.since(since) < replace_after
@@ -236,7 +236,8 @@ impl MemberTable {
                     m.timeout_doublings = m.timeout_doublings.saturating_add(1);
                     m.is_contact_first_hand = false;
                 }
-                // Its pings stay unanswered: a node that cannot send would otherwise believe each such report.
+                // Its pings stay unanswered: a node that cannot send would otherwise believe each such
+                // report.
                 m.last_contact = now;
                 MergeOutcome::Returned
             }

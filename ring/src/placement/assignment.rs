@@ -64,8 +64,8 @@ struct Assignment {
     held: Vec<u64>,
 }
 
-/// The R members of each partition as indexes into `nodes`, which are ordered by id and number at least R. The preferred leader of
-/// partition p is the member at place p mod R.
+/// The R members of each partition as indexes into `nodes`, which are ordered by id and number at least R.
+/// The preferred leader of partition p is the member at place p mod R.
 pub(super) fn assign(
     rule: PlacementRule,
     nodes: &[(NodeId, Position)],

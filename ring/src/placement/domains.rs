@@ -123,8 +123,8 @@ fn least_limit(sizes: impl Iterator<Item = usize> + Clone, replicas: usize) -> u
     (1..replicas).find(holds_all).unwrap_or(replicas)
 }
 
-/// Divides `total` in proportion to the weights, within each claim's bounds. Each round fixes the claims that are
-/// out of bounds on the side with the larger violation, and divides the rest again.
+/// Divides `total` in proportion to the weights, within each claim's bounds. Each round fixes the claims that
+/// are out of bounds on the side with the larger violation, and divides the rest again.
 fn apportion(mut total: u64, claims: impl Iterator<Item = Claim>) -> Vec<u64> {
     let mut open: Vec<(usize, Claim)> = claims.enumerate().collect();
     let mut shares = vec![0; open.len()];

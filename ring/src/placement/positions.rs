@@ -19,10 +19,11 @@ use std::collections::BTreeSet;
 /// An arc's neighbourhood has up to this many arcs on each side.
 const NEIGHBOURHOOD_ARCS: usize = 16;
 
-/// The position of a joining node. It halves the arc that, with its neighbourhood, is longest, because bounded loads spread
-/// an arc's partitions over the following nodes.
+/// The position of a joining node. It halves the arc that, with its neighbourhood, is longest, because
+/// bounded loads spread an arc's partitions over the following nodes.
 ///
-/// While every partition has a replica in each zone, only the nodes of the new one's zone count: they share their load with it.
+/// While every partition has a replica in each zone, only the nodes of the new one's zone count: they share
+/// their load with it.
 pub fn choose_balanced_position<'a>(
     hash_ring: &HashRing,
     partitions: &Partitions,
@@ -55,7 +56,8 @@ fn one_of_highest(weights: &[u128], random: u64) -> Option<usize> {
     Some(best[usize::try_from(random >> 32).unwrap_or(0) % best.len()])
 }
 
-/// A free position near an offset in an arc, which is given by its start and length. Without an arc, it is a random one.
+/// A free position near an offset in an arc, which is given by its start and length. Without an arc, it is a
+/// random one.
 fn position_in(
     arc: Option<((Position, u128), u128)>,
     hash_ring: &HashRing,

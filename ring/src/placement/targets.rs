@@ -26,14 +26,14 @@ pub struct Placement {
     profiles: BTreeMap<NodeId, Arc<Profile>>,
     /// The nodes of `hash_ring`, ordered by id.
     nodes: Vec<NodeRef>,
-    /// Each partition's members, as indexes into `nodes`. Empty if `hash_ring` decides, which it also does for a few nodes
-    /// that all hold every partition.
+    /// Each partition's members, as indexes into `nodes`. Empty if `hash_ring` decides, which it also does
+    /// for a few nodes that all hold every partition.
     table: Vec<usize>,
 }
 
 impl Placement {
-    /// Computes the placement on the nodes of `hash_ring`. If only some of them have a profile, the others count as
-    /// being in no zone and as large as the largest.
+    /// Computes the placement on the nodes of `hash_ring`. If only some of them have a profile, the others
+    /// count as being in no zone and as large as the largest.
     pub fn new(
         partitions: Partitions,
         layout: Layout,
@@ -115,8 +115,9 @@ impl Placement {
         self.partitions.all().zip(self.rows()).filter(|(_, row)| row.contains(&i)).map(|(id, _)| id).collect()
     }
 
-    /// A partition's members under an override that names `wanted`. Computed members take the places of nodes that
-    /// no longer hold replicas. If the result would survive less than the computed members, these are returned.
+    /// A partition's members under an override that names `wanted`. Computed members take the places of nodes
+    /// that no longer hold replicas. If the result would survive less than the computed members, these are
+    /// returned.
     pub fn overridden(&self, partition: PartitionId, wanted: &[NodeId]) -> Vec<NodeRef> {
         let computed = self.members(partition);
         if wanted.is_empty() {

@@ -39,8 +39,8 @@ impl AuditSource {
         log.append(|line| entry.write(line, user, address, outcome));
     }
 
-    /// Records a client that was refused before it was identified. `user` must name an existing user, because people type
-    /// passwords in the place of names.
+    /// Records a client that was refused before it was identified. `user` must name an existing user, because
+    /// people type passwords in the place of names.
     pub fn record_failed_login(&self, user: Option<&str>, code: &Code) {
         self.record(user, &Entry::new("authenticate"), Outcome::Denied(code.code));
     }

@@ -65,7 +65,8 @@ impl Caller {
     /// Any client of a node with authentication off.
     pub const UNAUTHENTICATED: Caller = Caller { principal: Principal::Unauthenticated, audit: None };
 
-    /// A caller without any permission, for a request that is answered without authentication and must run nothing.
+    /// A caller without any permission, for a request that is answered without authentication and must run
+    /// nothing.
     pub fn nobody() -> Caller {
         Caller::user(&User::nobody(), None)
     }
@@ -132,8 +133,9 @@ impl Caller {
         user.entry().as_deref()?.etcd_key_space().map(|name| Key::new(name.as_bytes()))
     }
 
-    /// Checks the caller's current permissions; long-lived streams must check again. The error names the missing
-    /// permission. A refusal goes to the audit log, so a check that only chooses a path uses [`Caller::may`].
+    /// Checks the caller's current permissions; long-lived streams must check again. The error names the
+    /// missing permission. A refusal goes to the audit log, so a check that only chooses a path uses
+    /// [`Caller::may`].
     pub fn authorize(&self, permission: Permission<'_>) -> Result<(), Diagnostic> {
         self.authorize_in_request(permission)?;
         if let Permission::Administer(what) = permission {
@@ -178,7 +180,8 @@ impl Caller {
         user.entry().as_deref().is_some_and(|entry| is_granted(entry, permission))
     }
 
-    /// Whether the caller may read any key at all. It may then see where keys are, to route its requests and to list its keys.
+    /// Whether the caller may read any key at all. It may then see where keys are, to route its requests and
+    /// to list its keys.
     pub fn may_read_some_keys(&self) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|entry| {
@@ -196,7 +199,8 @@ impl Caller {
         user.entry().as_deref().is_some_and(|all| all.entries().any(writes))
     }
 
-    /// Whether the caller may ask for the collections that it can read as a whole. An export of plain keys asks for them too.
+    /// Whether the caller may ask for the collections that it can read as a whole. An export of plain keys
+    /// asks for them too.
     pub fn may_read_whole_collections(&self) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|entry| {
@@ -250,8 +254,8 @@ impl Caller {
         Caller::user(&User::fixed(&permissions.user, entry), None)
     }
 
-    /// Whether statistics may show the caller the name of this key. Nodes collect each other's statistics, and filter them when they
-    /// show them.
+    /// Whether statistics may show the caller the name of this key. Nodes collect each other's statistics,
+    /// and filter them when they show them.
     pub fn may_see_key(&self, key: &[u8]) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
         user.entry()
@@ -278,7 +282,8 @@ impl Caller {
         txn.reserve(|key| self.may(Permission::Write(key.as_bytes())));
     }
 
-    /// Lets a request for a point reserve only the keys that the caller may write. A reader cannot make the point last longer.
+    /// Lets a request for a point reserve only the keys that the caller may write. A reader cannot make the
+    /// point last longer.
     pub fn limit_point_request(&self, request: &mut PointRequest) {
         let PointRequest { decider, is_collection, commit_bytes, reserved_keys, reserved_prefixes, .. } =
             request;
@@ -297,7 +302,8 @@ impl Caller {
         }
     }
 
-    /// Checks the plain keys of a transaction's call, and its part in a collection. Returns what [`Caller::authorize_edit`] does.
+    /// Checks the plain keys of a transaction's call, and its part in a collection. Returns what
+    /// [`Caller::authorize_edit`] does.
     pub fn authorize_transaction(&self, txn: &TxRequest) -> Result<Vec<LeaseId>, Diagnostic> {
         // The log comes from the client, too, and can name any key.
         let logged = txn.log.entries.iter().map(|(key, e)| (key, e.write.is_some()));
@@ -355,8 +361,8 @@ impl Caller {
         })
     }
 
-    /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
-    /// lease needs permission for the whole collection here.
+    /// Checks that the caller may submit this request to the core. A request does not show the keys of a
+    /// lease, so one that uses a lease needs permission for the whole collection here.
     pub fn authorize_request(&self, request: &Request) -> Result<(), Diagnostic> {
         if self.is_node() {
             return Ok(());
@@ -464,8 +470,8 @@ impl Caller {
         self.clone().with_audit(None).authorize_request(request).is_ok()
     }
 
-    /// Checks the keys that an edit names. Returns the leases that it uses, unless the caller may write the whole collection:
-    /// it must also be allowed to write all their keys.
+    /// Checks the keys that an edit names. Returns the leases that it uses, unless the caller may write the
+    /// whole collection: it must also be allowed to write all their keys.
     pub fn authorize_edit(
         &self,
         collection: &Key,
@@ -548,8 +554,8 @@ impl Caller {
         spans.into_iter().map(|span| span.from).collect()
     }
 
-    /// Like [`Caller::writable_prefixes`], with a prefix around each of its ranges. It may not write all keys under those, so they
-    /// serve only to measure its usage.
+    /// Like [`Caller::writable_prefixes`], with a prefix around each of its ranges. It may not write all keys
+    /// under those, so they serve only to measure its usage.
     pub fn charged_prefixes(&self, collection: &Key) -> Vec<Key> {
         let mut prefixes = self.writable_prefixes(collection);
         if let Principal::User { user, .. } = &self.principal
@@ -617,7 +623,8 @@ fn is_granted(entry: &EffectivePermissions, permission: Permission<'_>) -> bool 
     if name.as_bytes() != REGISTRY.as_bytes() {
         return is_listed(entry, permission);
     }
-    // The permissions for the services extend to their health. A user that writes other records can make the nodes call any address.
+    // The permissions for the services extend to their health. A user that writes other records can make the
+    // nodes call any address.
     let services = Key::new(COLLECTION.as_bytes());
     if let Permission::ReadIn(..) = permission {
         let is_public = scope.is_within(CATALOG_PREFIX.as_bytes())
@@ -644,7 +651,8 @@ fn is_listed(all: &EffectivePermissions, permission: Permission<'_>) -> bool {
 }
 
 fn is_listed_in(entry: &UserEntry, rule: PrefixRule, permission: Permission<'_>) -> bool {
-    // What a prefix of plain keys must match to cover a whole collection. Only the empty prefix matches the empty key.
+    // What a prefix of plain keys must match to cover a whole collection. Only the empty prefix matches the
+    // empty key.
     let as_key = |name| if rule == PrefixRule::KeysAndCollections { Key::as_bytes(name) } else { &[] };
     match permission {
         Permission::Read(key) => may_read(entry, key),
@@ -673,7 +681,8 @@ fn allows(keys: &KeyPrefixes, access: Access, scope: Scope<'_>) -> bool {
         || keys.ranges.iter().any(|range| range.allows(access, scope))
 }
 
-/// Whether the permission would be granted at a lower feature level, and the node does not know the level yet.
+/// Whether the permission would be granted at a lower feature level, and the node does not know the level
+/// yet.
 fn awaits_prefix_rule(entry: &EffectivePermissions, permission: Permission<'_>) -> bool {
     let earlier = || EffectivePermissions {
         user: Arc::clone(&entry.user),

@@ -68,8 +68,9 @@ pub(crate) fn check(
     check_host(names, host)
 }
 
-/// Refuses a GET with which a page may read data after DNS rebinding. That needs plain HTTP, where a browser sends no
-/// `Sec-Fetch` header. Every browser sends `Accept-Language`. So does Node.js' `fetch`, but with `Sec-Fetch-Mode`.
+/// Refuses a GET with which a page may read data after DNS rebinding. That needs plain HTTP, where a browser
+/// sends no `Sec-Fetch` header. Every browser sends `Accept-Language`. So does Node.js' `fetch`, but with
+/// `Sec-Fetch-Mode`.
 pub(crate) fn check_read(names: &TrustedHosts, headers: &HeaderMap) -> Result<(), Diagnostic> {
     if headers.contains_key(SITE) || headers.contains_key(MODE) || !headers.contains_key(ACCEPT_LANGUAGE) {
         return Ok(());

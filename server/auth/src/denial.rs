@@ -17,7 +17,8 @@ use store::{Key, LeaseId};
 /// A longer key or name is not repeated in a suggested command.
 const SUGGESTED_BYTES_MAX: usize = 120;
 
-/// The text for a suggested command. What cannot be typed becomes a placeholder, because a shortened prefix would allow more.
+/// The text for a suggested command. What cannot be typed becomes a placeholder, because a shortened prefix
+/// would allow more.
 fn suggested(bytes: &[u8], placeholder: &str) -> String {
     typed(bytes).unwrap_or(placeholder).to_owned()
 }
@@ -129,7 +130,8 @@ pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permi
     may_not(user, &right.to_string(), cause, &fix)
 }
 
-/// Corrects the advice for a refused put that joins a lock's queue. Its key ends with its lease, so the next attempt has another.
+/// Corrects the advice for a refused put that joins a lock's queue. Its key ends with its lease, so the next
+/// attempt has another.
 pub(crate) fn advise_for_lock(report: Diagnostic, collection: &Key, put: &Put) -> Diagnostic {
     let lease = put.lease.filter(|lease| *lease != LeaseId::NONE).map(|lease| format!("{:x}", lease.0));
     let name = lease.and_then(|lease| put.key.as_bytes().strip_suffix(lease.as_bytes()));

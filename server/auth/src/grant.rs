@@ -14,7 +14,8 @@ use store::collection::KeyRange;
 pub enum Grant {
     /// Access to the keys with a prefix.
     Keys {
-        /// The collection that holds the keys. Without one, the prefix matches plain keys, and if it is empty, all collections too.
+        /// The collection that holds the keys. Without one, the prefix matches plain keys, and if it is
+        /// empty, all collections too.
         collection: Option<String>,
         /// What the user may do.
         access: Access,

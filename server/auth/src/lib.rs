@@ -71,7 +71,8 @@ use trusted_hosts::TrustedHosts;
 use users::{RingCopy, Users};
 use users_file::UserEntry;
 
-/// How often the local files are polled, and tokens are expired. Container secrets are replaced without a signal.
+/// How often the local files are polled, and tokens are expired. Container secrets are replaced without a
+/// signal.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The access rules of the client port.
@@ -185,8 +186,8 @@ impl AccessControl {
         csrf::check_read(&self.trusted_hosts, headers)
     }
 
-    /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one and
-    /// the request has no [`PublicAddress`].
+    /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one
+    /// and the request has no [`PublicAddress`].
     pub fn authenticate(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Diagnostic> {
         let public = || extensions.get::<PublicAddress>().copied();
         let Some(logins) = &self.logins else {
@@ -228,7 +229,8 @@ impl AccessControl {
         }
     }
 
-    /// The caller for a client that has proved the Erlang cookie, which stands for the local user `name` if authentication is on.
+    /// The caller for a client that has proved the Erlang cookie, which stands for the local user `name` if
+    /// authentication is on.
     pub fn caller_named(&self, name: Option<&str>) -> Result<Caller, Diagnostic> {
         let Some(logins) = &self.logins else { return Ok(Caller::UNAUTHENTICATED) };
         let name = name.unwrap_or_default();
@@ -259,7 +261,8 @@ impl AccessControl {
         users.iter().flat_map(|users| users.local_names()).cloned().collect()
     }
 
-    /// The users and roles that are in force, or `None` if the node requires no login. It waits for a change that is being applied.
+    /// The users and roles that are in force, or `None` if the node requires no login. It waits for a change
+    /// that is being applied.
     pub fn listing(&self) -> Option<listing::UserListing> {
         let (local, ring) = &*self.logins.as_ref()?.sources.lock();
         Some(listing::UserListing::new(local, ring.as_ref()))
@@ -280,8 +283,8 @@ impl AccessControl {
         self.logins.as_ref().is_some_and(|logins| logins.users.read().ring_count.is_some())
     }
 
-    /// Applies written and deleted records to the copy of the ring's users, and creates that if there is none. It takes time in
-    /// proportion to the number of all users.
+    /// Applies written and deleted records to the copy of the ring's users, and creates that if there is
+    /// none. It takes time in proportion to the number of all users.
     pub fn update_ring_users<'a>(&self, records: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
         self.rebuild(|_, ring| {
             let ring = ring.get_or_insert_default();

@@ -21,7 +21,8 @@ pub enum UserSource {
 /// The users and roles that are in force at a node.
 #[derive(Debug)]
 pub struct UserListing {
-    /// The users, without those of the ring that a local one hides. A users file can have a `root` besides that of the root token.
+    /// The users, without those of the ring that a local one hides. A users file can have a `root` besides
+    /// that of the root token.
     pub users: BTreeMap<(String, UserSource), Arc<RingUser>>,
     /// The ring's roles.
     pub roles: BTreeMap<String, Arc<Role>>,

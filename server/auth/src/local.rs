@@ -16,10 +16,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A file whose times have not changed for this long would get new ones from any write, however coarse they are.
+/// A file whose times have not changed for this long would get new ones from any write, however coarse they
+/// are.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
-/// The token with which nodes call each other, if they have no users file. The root token cannot be recovered from it.
+/// The token with which nodes call each other, if they have no users file. The root token cannot be recovered
+/// from it.
 pub fn nodes_token_of(root_token: &str) -> String {
     token_of(&Sha256::new().chain_update("kvnode nodes token\0").chain_update(root_token).finalize())
 }
@@ -41,7 +43,8 @@ impl LocalUsers {
         self.root.iter().map(RootToken::as_str).chain(of_secrets)
     }
 
-    /// Equal at nodes with the same users, whatever the layout of their files. Secrets are compared by their ids instead.
+    /// Equal at nodes with the same users, whatever the layout of their files. Secrets are compared by their
+    /// ids instead.
     pub(crate) fn digest(&self) -> String {
         let file = self.file.as_ref().filter(|file| !file.users.is_empty());
         let users = serde_json::to_string(&file).unwrap_or_default();
@@ -63,7 +66,8 @@ struct WatchedFile {
 }
 
 impl WatchedFile {
-    /// The file's new version, if its bytes have changed. A large file is not read again while it stays the same.
+    /// The file's new version, if its bytes have changed. A large file is not read again while it stays the
+    /// same.
     fn poll(&mut self) -> Option<Result<UsersFile, Diagnostic>> {
         let now = std::fs::metadata(&self.path)
             .ok()
@@ -175,7 +179,8 @@ impl LocalSources {
         has_changed
     }
 
-    /// What an operator should know: a file on disk is not in force, so a removed user still has access, or no user can log in.
+    /// What an operator should know: a file on disk is not in force, so a removed user still has access, or
+    /// no user can log in.
     pub(crate) fn problem(&self) -> Option<String> {
         let error = self.file.as_ref().and_then(|file| file.error.as_ref()).or(self.root_error.as_ref());
         if let Some(Diagnostic { message, cause, .. }) = error.or(self.secrets_error.as_ref()) {

@@ -9,12 +9,15 @@ use formats::discovery::COLLECTION as SERVICES;
 use formats::discovery::records::REGISTRY;
 use std::collections::BTreeSet;
 
-/// The key of the record by which a backup says that its users' prefixes cover only plain keys. It has no value.
+/// The key of the record by which a backup says that its users' prefixes cover only plain keys. It has no
+/// value.
 pub const BACKUP_MARK: &[u8] = b"rule/plain-prefixes";
-/// A prefix that is exactly one of these was meant for that collection, even if nothing was written to it yet.
+/// A prefix that is exactly one of these was meant for that collection, even if nothing was written to it
+/// yet.
 const WELL_KNOWN: [&str; 4] = [SERVICES, "locks", "etcd", "consul"];
 
-/// What a prefix covers that was granted without a collection. The empty prefix covers everything under every rule.
+/// What a prefix covers that was granted without a collection. The empty prefix covers everything under every
+/// rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PrefixRule {
     /// The node does not know its ring's feature level yet. It tells a caller for whom that matters to retry.
@@ -26,7 +29,8 @@ pub enum PrefixRule {
     OnlyKeys,
 }
 
-/// Adds a grant for each of the `existing` collections that the entry has only through a prefix of its name, and returns those.
+/// Adds a grant for each of the `existing` collections that the entry has only through a prefix of its name,
+/// and returns those.
 pub fn convert(entry: &mut UserEntry, existing: &BTreeSet<String>) -> Vec<Grant> {
     let mut grants = entry.grants();
     let former_count = grants.len();

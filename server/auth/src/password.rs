@@ -40,7 +40,8 @@ impl Password {
         Ok(Password { salt, login_hash: hash_of(&login) })
     }
 
-    /// The token with which the holder of the right password is logged in. It takes as long as [`Password::new`].
+    /// The token with which the holder of the right password is logged in. It takes as long as
+    /// [`Password::new`].
     pub fn log_in(&self, password: &str) -> Option<String> {
         derive_login(password, &self.salt).ok().filter(|login| hash_of(login) == self.login_hash)
     }

@@ -77,7 +77,8 @@ pub(super) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
     local_names: BTreeSet<String>,
     passwords: BTreeMap<String, Password>,
-    /// The user for a caller with both a token of the nodes and a node certificate, who could also join the ring.
+    /// The user for a caller with both a token of the nodes and a node certificate, who could also join the
+    /// ring.
     nodes: Option<Arc<User>>,
     /// When the next token expires, in Unix seconds.
     pub(super) next_expiry_s: Option<u64>,

@@ -50,7 +50,8 @@ pub struct UserEntry {
     pub read: Vec<String>,
     /// Those that the user may read and write.
     pub write: Vec<String>,
-    /// Whether the user may view nodes, load and settings. It is written as `watch`, which is its name in stored records.
+    /// Whether the user may view nodes, load and settings. It is written as `watch`, which is its name in
+    /// stored records.
     #[serde(rename = "watch", alias = "monitor")]
     pub monitor: bool,
     /// Whether the user may stop nodes and administer the ring. Implies `monitor` and `checks`.
@@ -155,7 +156,8 @@ pub fn hash_of(token: &str) -> String {
     })
 }
 
-/// Hides the tokens in a message. One may have been put into the file by mistake, and the log and `status` show the message.
+/// Hides the tokens in a message. One may have been put into the file by mistake, and the log and `status`
+/// show the message.
 fn without_tokens(message: &str) -> String {
     let is_token = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let mut parts = message.split(TOKEN_PREFIX);

@@ -114,7 +114,8 @@ impl Block {
         self.for_each(&mut |entry| entries.push(entry)).map(|()| entries)
     }
 
-    /// Like [`Block::entries`], each with the Unix time in milliseconds at which it expires, if the file has that.
+    /// Like [`Block::entries`], each with the Unix time in milliseconds at which it expires, if the file has
+    /// that.
     pub fn timed_entries(&self) -> Result<Vec<(BackupEntry, Option<u64>)>, FileError> {
         let mut entries = Vec::new();
         self.for_each_record(ENTRIES, |entry: Entry, _| {
@@ -124,7 +125,8 @@ impl Block {
         Ok(entries)
     }
 
-    /// Moves the first of a block's entries into a block of their own: as many as fit `content_bytes_max`, and at least one.
+    /// Moves the first of a block's entries into a block of their own: as many as fit `content_bytes_max`,
+    /// and at least one.
     pub fn take_from(entries: &mut &[BackupEntry], content_bytes_max: usize) -> Block {
         let mut content = Vec::new();
         while let Some((first, rest)) = entries.split_first() {
@@ -144,7 +146,8 @@ impl Block {
         self.for_each_change(Partitions::COUNT_MAX, &mut |change| changes.push(change)).map(|()| changes)
     }
 
-    /// Like [`Block::changes`] for a ring with so many partitions, each with the time of expiry of the key that it puts.
+    /// Like [`Block::changes`] for a ring with so many partitions, each with the time of expiry of the key
+    /// that it puts.
     pub fn timed_changes(&self, partitions: u32) -> Result<Vec<(BackupChange, Option<u64>)>, FileError> {
         let mut changes = Vec::new();
         self.for_each_timed_change(partitions, &mut |change, expires_at_ms| {
@@ -208,8 +211,8 @@ impl Block {
         if rest.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
     }
 
-    /// The block without times of expiry, and with the TTLs of a rule instead. It leaves out the expired plain keys, and the
-    /// `expired_leases` with their keys. Also returns the keys that it has left out.
+    /// The block without times of expiry, and with the TTLs of a rule instead. It leaves out the expired
+    /// plain keys, and the `expired_leases` with their keys. Also returns the keys that it has left out.
     pub fn with_ttls(
         &self,
         rule: TtlRule,
@@ -231,7 +234,8 @@ impl Block {
                     continue;
                 }
                 BackupEntry::Lease { ttl_s, .. } if expires_at_ms.is_some() => {
-                    // One that has expired since they were collected may have keys in the ring already, so it is loaded.
+                    // One that has expired since they were collected may have keys in the ring already, so it
+                    // is loaded.
                     let left_ms = rule.ttl_ms(ttl_s.saturating_mul(1000), expires_at_ms);
                     *ttl_s = left_ms.unwrap_or(1).div_ceil(1000);
                     false

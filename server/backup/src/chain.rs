@@ -87,7 +87,8 @@ impl Chain {
 
     /// Begins a pass over the bytes of a full backup of that state. Without a delta, they are the base's own.
     ///
-    /// A link's checksum is at its end, so entries can only be trusted once a pass has ended without an error.
+    /// A link's checksum is at its end, so entries can only be trusted once a pass has ended without an
+    /// error.
     pub fn read(&self) -> Result<Box<dyn Read>, FileError> {
         if self.0.last == 0 {
             return self.0.files.open(0);
@@ -155,7 +156,8 @@ fn open(files: &dyn ChainFiles, number: u32) -> Result<(Reader<'static>, Header)
     Err(FileError::Unlinked(cause))
 }
 
-/// Verifies the links up to `last`, oldest first, and returns the first one that is broken. Without a delta, any full backup will do.
+/// Verifies the links up to `last`, oldest first, and returns the first one that is broken. Without a delta,
+/// any full backup will do.
 pub fn check(files: &dyn ChainFiles, last: u32) -> Result<(), BrokenLink> {
     if last == 0 {
         let summary = files.open(0).and_then(|mut file| verify(Reader::open(&mut file, "")?));

@@ -13,7 +13,8 @@ pub type ExpiryTimes = BTreeMap<BackupPosition, u64>;
 /// Which TTL a key of a backup gets in the ring that loads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TtlRule {
-    /// What is left at this Unix time in milliseconds. A key for which the file has no time of expiry gets its full TTL.
+    /// What is left at this Unix time in milliseconds. A key for which the file has no time of expiry gets
+    /// its full TTL.
     LeftAt(u64),
     /// The TTL that it was written with, even if it has expired.
     Full,
@@ -27,8 +28,8 @@ impl TtlRule {
     }
 }
 
-/// The leases of a backup that have expired. A lease and its keys can be in any blocks, so these are collected in a pass of
-/// their own. Each takes eight bytes.
+/// The leases of a backup that have expired. A lease and its keys can be in any blocks, so these are
+/// collected in a pass of their own. Each takes eight bytes.
 #[derive(Debug, Default)]
 pub struct ExpiredLeases(BTreeMap<Key, Vec<LeaseId>>);
 

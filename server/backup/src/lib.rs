@@ -39,7 +39,8 @@ pub const FORMAT: u32 = 4;
 pub const FIRST_FORMAT: u32 = 1;
 /// The format in which full backups are written.
 pub const FULL_FORMAT: u32 = 2;
-/// The format of partial backups, and of no others. Earlier releases would take them for whole ones, and refuse this number.
+/// The format of partial backups, and of no others. Earlier releases would take them for whole ones, and
+/// refuse this number.
 pub const PARTIAL_FORMAT: u32 = 3;
 /// The format of deltas, and of no other files.
 pub const DELTA_FORMAT: u32 = 4;

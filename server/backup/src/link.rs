@@ -49,7 +49,8 @@ pub struct ChainEnd {
 }
 
 impl ChainEnd {
-    /// `sha256` is that of the whole file, before any encryption. Returns `None` for a backup that is in no chain.
+    /// `sha256` is that of the whole file, before any encryption. Returns `None` for a backup that is in no
+    /// chain.
     pub fn new(header: &Header, sha256: [u8; 32]) -> Option<ChainEnd> {
         let link = header.link.as_ref().filter(|_| header.has_valid_link())?;
         let base_sha256 = if link.number == 0 { sha256 } else { link.base_sha256[..].try_into().ok()? };
@@ -109,7 +110,8 @@ impl ChainEnd {
         self.link.ring_records_sha256 == digest(ring_records)
     }
 
-    /// Makes the header of a full backup that of the next delta. It keeps the ring's records only if they have changed.
+    /// Makes the header of a full backup that of the next delta. It keeps the ring's records only if they
+    /// have changed.
     pub fn next_header(&self, mut header: Header, cut: LinkCut) -> Header {
         assert!(!self.is_full(), "a chain has at most {DELTAS_MAX} deltas");
         let mut link = Link {

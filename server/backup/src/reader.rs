@@ -17,7 +17,8 @@ const PARTITION_BYTES_MAX: usize = 8 << 10;
 /// What etcd's own snapshots, which are bbolt databases, have at offset 16.
 const BBOLT_MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
 
-/// Reads a file block by block. The file is only known to be whole once [`Reader::next_block`] has returned `None`.
+/// Reads a file block by block. The file is only known to be whole once [`Reader::next_block`] has returned
+/// `None`.
 pub struct Reader<'a> {
     input: Input<'a>,
     layout: FileLayout,
@@ -39,7 +40,8 @@ enum FileLayout {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads the start of a file. The keys of an etcd snapshot are placed in `etcd_collection`. A delta is refused.
+    /// Reads the start of a file. The keys of an etcd snapshot are placed in `etcd_collection`. A delta is
+    /// refused.
     pub fn open(source: &'a mut dyn Read, etcd_collection: &str) -> Result<Reader<'a>, FileError> {
         let reader = Reader::open_any(Box::new(source), etcd_collection)?;
         if reader.format() == Some(DELTA_FORMAT) { Err(FileError::Delta) } else { Ok(reader) }

@@ -28,13 +28,15 @@ pub struct Header {
     /// The only collection in the file, unless it holds the whole ring.
     #[prost(string, optional, tag = "5")]
     pub collection: Option<String>,
-    /// The ring's users, roles and index definitions: see [`crate::ring_records`]. Releases before 0.5 skip it.
+    /// The ring's users, roles and index definitions: see [`crate::ring_records`]. Releases before 0.5 skip
+    /// it.
     #[prost(bytes = "bytes", tag = "6")]
     pub ring_records: Bytes,
     /// In format 3, the partitions that were left out. Bit `n % 8` of byte `n / 8` stands for partition `n`.
     #[prost(bytes = "bytes", tag = "7")]
     pub missing_partitions: Bytes,
-    /// In format 3, the number of transactions whose outcome was recorded in those partitions, and which still held locks in others.
+    /// In format 3, the number of transactions whose outcome was recorded in those partitions, and which
+    /// still held locks in others.
     #[prost(uint64, tag = "8")]
     pub undecided_transactions: u64,
     /// The ring's number of copies of each key, or 0 if it is unknown. Releases before 0.8 skip it.
@@ -171,7 +173,8 @@ enum Kind {
     Lease(Lease),
     #[prost(message, tag = "4")]
     Quota(Quota),
-    /// A kind of its own, because a release before 0.9 would skip a further field, and restore the collection without its limit.
+    /// A kind of its own, because a release before 0.9 would skip a further field, and restore the collection
+    /// without its limit.
     #[prost(message, tag = "5")]
     KeyQuota(KeyQuota),
 }

@@ -199,7 +199,8 @@ fn assert_broken(chain: &Chain, number: u32, problem: &str) {
     assert!(error.fix.ends_with(&format!("use {:?}", number.checked_sub(1))), "{error:?}");
 }
 
-/// The preamble of a valid file, and the kind and content of each block. LZ4 has many encodings of a content, and the format allows all.
+/// The preamble of a valid file, and the kind and content of each block. LZ4 has many encodings of a content,
+/// and the format allows all.
 fn decompressed(file: &[u8]) -> Vec<Vec<u8>> {
     verify(file).unwrap();
     let (preamble, mut blocks) = file[..file.len() - Sha256::output_size()].split_at(16);
@@ -433,7 +434,8 @@ fn collections() -> [Key; 3] {
     ["", "a", "b"].map(name)
 }
 
-/// All names of the model. Plain keys, collections and their keys are spelled alike, so that no two kinds may be confused.
+/// All names of the model. Plain keys, collections and their keys are spelled alike, so that no two kinds may
+/// be confused.
 fn all_names() -> Vec<BackupPosition> {
     let of_collection = |c: Key| {
         let items = ["", "a"].map(|key| BackupPosition::Item(c.clone(), name(key)));

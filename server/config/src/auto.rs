@@ -109,8 +109,8 @@ fn default_source() -> Option<IpAddr> {
 }
 
 impl Settings {
-    /// The peer address. For `auto`, it is the source address towards the first join address that resolves, or
-    /// else [`AutoAddress::without_seed`]. Every call selects it again, and may block on name resolution.
+    /// The peer address. For `auto`, it is the source address towards the first join address that resolves,
+    /// or else [`AutoAddress::without_seed`]. Every call selects it again, and may block on name resolution.
     pub fn peer_addr(&self) -> SocketAddr {
         let port = match self.listen {
             Listen::Addr(a) => return a,

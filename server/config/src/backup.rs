@@ -29,7 +29,8 @@ pub enum Location {
 }
 
 impl Location {
-    /// Parses `s3://BUCKET/PATH` or the path of a directory. An error does not repeat the text, which may contain a password.
+    /// Parses `s3://BUCKET/PATH` or the path of a directory. An error does not repeat the text, which may
+    /// contain a password.
     pub fn parse(text: &str) -> Result<Location, String> {
         let url = text.split_once(':').filter(|(scheme, rest)| {
             scheme.eq_ignore_ascii_case("s3") || rest.starts_with("//") && !scheme.contains('/')

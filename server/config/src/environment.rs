@@ -28,7 +28,8 @@ const OTHER_VARIABLES: &[&str] = &[
     "KVNODE_TOKEN",
     "KVNODE_TOKEN_FILE",
 ];
-/// Variables that were added after 0.3. A node that started with a similar name in its environment must still start.
+/// Variables that were added after 0.3. A node that started with a similar name in its environment must still
+/// start.
 const NEWER_VARIABLES: &[&str] = &[
     "KVNODE_BACKUP_CONTINUOUS",
     "KVNODE_BACKUP_EVERY",
@@ -102,7 +103,8 @@ pub fn env_value<'a>(env: &'a BTreeMap<String, String>, name: &str) -> Option<&'
     env.get(name).map(|v| trimmed(v)).filter(|v| !v.is_empty())
 }
 
-/// The container image's default for a setting that has no value. With `is_emptied`, a variable or file key for it is empty.
+/// The container image's default for a setting that has no value. With `is_emptied`, a variable or file key
+/// for it is empty.
 pub(super) fn image_default(
     setting: &str,
     is_emptied: bool,
@@ -110,7 +112,8 @@ pub(super) fn image_default(
 ) -> Option<(String, Origin)> {
     let (_, name) = IMAGE_VARIABLES.iter().find(|(s, _)| *s == setting)?;
     let value = env_value(env, name)?;
-    // Without a volume, the files would vanish with the container. An empty setting asks for a memory-only node.
+    // Without a volume, the files would vanish with the container. An empty setting asks for a memory-only
+    // node.
     if setting == "data-dir" && (is_emptied || !platform::is_mount_point(Path::new(value))) {
         return None;
     }
@@ -206,7 +209,8 @@ fn unprefixed_typo_warning(name: &str) -> Option<String> {
 fn closest_variable(rest: &str) -> Option<&'static str> {
     let words = |t: &str| t.split('_').filter(|w| !w.is_empty()).map(str::to_owned).collect::<Vec<_>>();
     let (rest, given) = (rest.to_ascii_uppercase(), words(&rest.to_ascii_uppercase()));
-    // The Erlang settings end in words as common as NAME and USER, so only a name that mentions Erlang is close to them.
+    // The Erlang settings end in words as common as NAME and USER, so only a name that mentions Erlang is
+    // close to them.
     let is_candidate =
         |k: &&str| !NEWER_VARIABLES.contains(k) && (!k.contains("ERLANG") || rest.contains("ERL"));
     let ours = || known_variables().filter(is_candidate).filter_map(|k| Some((k, k.strip_prefix(PREFIX)?)));

@@ -20,7 +20,8 @@ const PROGRESS_INTERVAL_MAX: Duration = Duration::from_hours(24);
 pub struct EtcdListen {
     /// The address to bind.
     pub address: SocketAddr,
-    /// The collection that all etcd requests at this address are served from, if the listener is bound to one.
+    /// The collection that all etcd requests at this address are served from, if the listener is bound to
+    /// one.
     pub key_space: Option<String>,
 }
 
@@ -53,7 +54,8 @@ impl EtcdLimits {
         })
     }
 
-    /// The largest gRPC message. As in etcd it is 512 KiB larger, so that a write just above the limit gets etcd's own error.
+    /// The largest gRPC message. As in etcd it is 512 KiB larger, so that a write just above the limit gets
+    /// etcd's own error.
     pub fn message_bytes_max(self) -> usize {
         self.request_bytes_max + (512 << 10)
     }

@@ -26,7 +26,8 @@ pub(super) fn parse(text: &str) -> Result<usize, String> {
     count.ok_or_else(|| format!("\"{text}\" is neither auto nor a number from 0 to {THREADS_MAX}"))
 }
 
-/// Leaves one CPU to the core's thread. On two CPUs, passing requests between threads costs more than it gains.
+/// Leaves one CPU to the core's thread. On two CPUs, passing requests between threads costs more than it
+/// gains.
 fn auto(cpus: usize, files_max: u64) -> usize {
     let wanted = if cpus <= 2 { 0 } else { (cpus - 1).min(AUTO_THREADS_MAX) };
     wanted.min(usize::try_from(files_max / FILES_PER_THREAD).unwrap_or(usize::MAX))

@@ -173,8 +173,8 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
     Ok(modules.join(","))
 }
 
-/// Adds to a normalized filter the module paths that its `kvnode` targets stand for: `kvnode` is the whole server, and
-/// `kvnode::peer` is the crate or module `peer`, whichever of the server's crates has it.
+/// Adds to a normalized filter the module paths that its `kvnode` targets stand for: `kvnode` is the whole
+/// server, and `kvnode::peer` is the crate or module `peer`, whichever of the server's crates has it.
 pub fn expand_aliases(filter: &str) -> String {
     let mut added = Vec::new();
     for (target, level) in filter.split(',').filter_map(|directive| directive.split_once('=')) {

@@ -66,8 +66,9 @@ impl Safeguard {
     }
 }
 
-/// Fails if a node would lack a protection, its ring or its backups because a flag, variable or line is empty. This is apart from
-/// parsing the settings, which commands also do to find a node that is already running.
+/// Fails if a node would lack a protection, its ring or its backups because a flag, variable or line is
+/// empty. This is apart from parsing the settings, which commands also do to find a node that is already
+/// running.
 pub fn refuse_empty(layers: &Layers) -> Result<(), Diagnostic> {
     let is_set = |name: &&str| !layers.get(name).0.is_empty();
     let off = Safeguard::ALL.into_iter().filter(|safeguard| !safeguard.is_on(layers));

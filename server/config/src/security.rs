@@ -99,7 +99,8 @@ fn host_names(text: &str) -> Result<Vec<String>, String> {
     names.map(net::bare_host).map(checked).collect()
 }
 
-/// Where the secret comes from. A secret in any other setting is refused, because errors and the dashboard show those.
+/// Where the secret comes from. A secret in any other setting is refused, because errors and the dashboard
+/// show those.
 pub(crate) fn secret(layers: &Layers) -> Result<Option<SecretSource>, Diagnostic> {
     let mut others = SETTINGS.iter().filter(|setting| setting.name != "secret");
     if let Some(setting) = others.find(|setting| tls::line::contains_secret(layers.get(setting.name).0)) {

@@ -20,7 +20,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The server's complete configuration. The node and the client protocols read their settings from it directly.
+/// The server's complete configuration. The node and the client protocols read their settings from it
+/// directly.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The peer address to bind.
@@ -37,7 +38,8 @@ pub struct Settings {
     pub backup: Option<BackupSettings>,
     /// The backups that the ring follows until it is promoted, if it is a standby.
     pub standby: Option<StandbySettings>,
-    /// Whether the node only holds a backup for `kvnode restore --rehearse`. It then runs no health checks. No flag sets this.
+    /// Whether the node only holds a backup for `kvnode restore --rehearse`. It then runs no health checks.
+    /// No flag sets this.
     pub is_rehearsal: bool,
     /// Whether the node is that of `kvnode dev`, and prints its address when it serves. No flag sets this.
     pub is_dev: bool,

@@ -27,7 +27,8 @@ impl Default for Sources {
 }
 
 impl Sources {
-    /// Whether `remote` is served at this node's address `local`. A program on this machine has `local` as its source too.
+    /// Whether `remote` is served at this node's address `local`. A program on this machine has `local` as
+    /// its source too.
     pub fn admits(&self, remote: IpAddr, local: IpAddr) -> bool {
         let Sources::PrivateAnd(trusted) = self else { return true };
         let remote = remote.to_canonical();
@@ -39,7 +40,8 @@ impl Sources {
 pub fn is_private(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
-            // Overlays also use the ranges for carrier-grade NAT (RFC 6598), for benchmarks (RFC 2544) and of class E.
+            // Overlays also use the ranges for carrier-grade NAT (RFC 6598), for benchmarks (RFC 2544) and of
+            // class E.
             let is_overlay =
                 matches!(ip.octets(), [100, 64..=127, ..] | [198, 18 | 19, ..] | [240..=255, ..]);
             ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_overlay

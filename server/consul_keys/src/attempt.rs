@@ -38,7 +38,8 @@ pub async fn run<B: Backend>(
         return Ok(Attempted::TooManyKeys(draft.slots.len()));
     }
     let Some(edited) = backend.edit(CollectionEdit::Txn(txn)).await? else {
-        // The sessions exist, so the lease of a lock delay has ended, and its session cannot be renewed any more.
+        // The sessions exist, so the lease of a lock delay has ended, and its session cannot be renewed any
+        // more.
         let locks = operations.iter().enumerate().filter_map(|(position, operation)| {
             let Verb::Lock(_, id) = &operation.verb else { return None };
             Some((position, Refusal::InvalidSession(id.clone())))

@@ -104,7 +104,8 @@ fn meta_of(entry: &Entry) -> MetaRecord {
     MetaRecord { flags: entry.flags, lock_index: entry.lock_index, locked: entry.holder.is_some() }
 }
 
-/// The ranges of a deleted tree, without the keys that were set afterwards and the records of running lock delays.
+/// The ranges of a deleted tree, without the keys that were set afterwards and the records of running lock
+/// delays.
 fn tree_without_survivors(draft: &Draft, prefix: &Key) -> Vec<KeyRange> {
     let tree = layout::tree_span(prefix);
     let has_prefix = |key: &Key| key.as_bytes().starts_with(prefix.as_bytes());

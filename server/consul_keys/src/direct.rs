@@ -14,7 +14,8 @@ use crate::layout::{self, Kind, MetaRecord};
 use store::collection::{Compare, CompareOperand, KeyRange, Op, Txn, TxnOpResult, TxnResult};
 use store::{CollectionEdit, Key, LeaseId};
 
-/// A write that changes nothing keeps the `ModifyIndex`, so the log entry has the value twice: to compare, and to write.
+/// A write that changes nothing keeps the `ModifyIndex`, so the log entry has the value twice: to compare,
+/// and to write.
 const VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// Returns whether the operation has succeeded, or `None` if nothing was applied and it needs a draft.

@@ -116,7 +116,8 @@ pub(crate) struct Slot {
     pub(crate) stored: Records,
     pub(crate) entry: Option<Entry>,
     pub(crate) is_written: bool,
-    /// Whether the outcome depends on the stored value. Otherwise concurrent writes of the key do not conflict.
+    /// Whether the outcome depends on the stored value. Otherwise concurrent writes of the key do not
+    /// conflict.
     pub(crate) is_read: bool,
     /// The session that has become the holder in this transaction.
     pub(crate) new_holder: Option<Session>,
@@ -247,7 +248,8 @@ impl Slot {
         self.entry.clone()
     }
 
-    /// A write that changes nothing keeps the `ModifyIndex`. Removing a TTL that another API has set is a change.
+    /// A write that changes nothing keeps the `ModifyIndex`. Removing a TTL that another API has set is a
+    /// change.
     fn write(&mut self, content: &Content, lock_index: u64, holder: Option<Holder>) -> Option<Entry> {
         let stored = self.stored.get(layout::Kind::Value);
         let is_same = |entry: &Entry| {
@@ -258,7 +260,8 @@ impl Slot {
         if self.entry.as_ref().is_some_and(is_same) {
             return self.read();
         }
-        // A record changes once in a revision, so a key that is deleted and set again keeps its `CreateIndex`.
+        // A record changes once in a revision, so a key that is deleted and set again keeps its
+        // `CreateIndex`.
         let create_index = stored.map(|item| item.create_revision);
         let Content { value, flags } = content.clone();
         self.entry = Some(Entry { value, flags, lock_index, holder, create_index, modify_index: None });

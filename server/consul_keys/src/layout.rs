@@ -88,7 +88,8 @@ pub fn session_key(id: &str) -> Key {
     Key::new(format!("{SESSION_PREFIX}{id}").as_bytes())
 }
 
-/// The key of the record that keeps a session's delay lease from being empty. Any writer of the collection may revoke an empty lease.
+/// The key of the record that keeps a session's delay lease from being empty. Any writer of the collection
+/// may revoke an empty lease.
 pub(crate) fn guard_key(id: &str) -> Key {
     Key::new(format!("\0guard/{id}").as_bytes())
 }
@@ -140,7 +141,8 @@ pub fn decode<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
     serde_json::from_str(text).ok()
 }
 
-/// A record that ends with a lease. A copy that has lost its lease would last for ever, so it counts as absent.
+/// A record that ends with a lease. A copy that has lost its lease would last for ever, so it counts as
+/// absent.
 fn decode_leased<T: DeserializeOwned>(item: &CollectionItem) -> Option<T> {
     decode(item).filter(|_| item.lease != LeaseId::NONE)
 }
@@ -328,8 +330,9 @@ impl Records {
         let meta: MetaRecord = self.get(Kind::Meta).and_then(decode).unwrap_or_default();
         let holder =
             self.get(Kind::Lock).and_then(|i| Some(Holder { lock: decode_leased(i)?, lease: i.lease }));
-        // The end of a session changes the entry without writing it. It has a later revision than the last write and an earlier one than the
-        // next, so the revision after the last write is free to stand for it.
+        // The end of a session changes the entry without writing it. It has a later revision than the last
+        // write and an earlier one than the next, so the revision after the last write is free to stand for
+        // it.
         let released_at = self.get(Kind::Meta).filter(|_| meta.locked && holder.is_none());
         Some(Entry {
             value: item.value.clone()?,
@@ -341,8 +344,8 @@ impl Records {
         })
     }
 
-    /// Whether the holder has ended, and another API has written the value since it was locked. The records do not show which came
-    /// first, so the `ModifyIndex` may be the same as before the holder's end.
+    /// Whether the holder has ended, and another API has written the value since it was locked. The records
+    /// do not show which came first, so the `ModifyIndex` may be the same as before the holder's end.
     pub fn has_undated_release(&self) -> bool {
         let (Some(value), Some(meta)) = (self.get(Kind::Value), self.get(Kind::Meta)) else { return false };
         value.mod_revision > meta.mod_revision

@@ -13,7 +13,8 @@ const TTL_FACTOR: u32 = 2;
 /// The lease of a session without a TTL: a hundred years.
 const UNLIMITED_TTL_S: u64 = 36_525 * 24 * 3600;
 
-/// Creates a session with a new ID. If that takes longer than the session lasts, it has ended when this returns.
+/// Creates a session with a new ID. If that takes longer than the session lasts, it has ended when this
+/// returns.
 pub async fn create<B: Backend>(
     backend: &B,
     id: &str,
@@ -54,15 +55,17 @@ pub async fn renew<B: Backend>(backend: &B, session: &Session) -> Result<bool, B
     if backend.renew([session.lease].into_iter().chain(delay_lease).collect()).await? {
         return Ok(true);
     }
-    // A new leader can restart the shorter lease in full and the longer from its logged time. The session is overdue then.
+    // A new leader can restart the shorter lease in full and the longer from its logged time. The session is
+    // overdue then.
     backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
     Ok(false)
 }
 
 /// Ends a session, and in the same step its locks.
 ///
-/// A full collection or node refuses the new lease for their lock delay. This then returns the time after which the caller is to revoke
-/// the session's delay lease. If that fails too, each delay starts with the next attempt to lock its key.
+/// A full collection or node refuses the new lease for their lock delay. This then returns the time after
+/// which the caller is to revoke the session's delay lease. If that fails too, each delay starts with the
+/// next attempt to lock its key.
 pub async fn destroy<B: Backend>(backend: &B, session: &Session) -> Result<Option<Duration>, B::Error> {
     let revoked = backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
     let Some(delay) = session.record.delay() else { return Ok(None) };

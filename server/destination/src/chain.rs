@@ -36,9 +36,11 @@ use std::io::Read;
 const DELTAS_DUE: u32 = 2160;
 const DELTAS_URGENT: u32 = 9000;
 const DELTAS_MAX: u32 = 10_000;
-/// Smaller deltas never make a base due. A tiny ring would otherwise displace its recent backups within minutes.
+/// Smaller deltas never make a base due. A tiny ring would otherwise displace its recent backups within
+/// minutes.
 const DELTA_BYTES_MIN: u64 = 1 << 20;
-/// The longest chain has half as many files. The rest is for dead ends, and for the chains of another copy of the ring.
+/// The longest chain has half as many files. The rest is for dead ends, and for the chains of another copy of
+/// the ring.
 const FILES_LISTED_MAX: usize = 40_000;
 /// The interrupted uploads whose parts are removed at a time.
 const DISCARDS_MAX: usize = 4;
@@ -130,7 +132,8 @@ pub struct Tip {
 }
 
 impl Tip {
-    /// Whether the deltas outweigh the base, or are many, or the base has another key than a new backup would.
+    /// Whether the deltas outweigh the base, or are many, or the base has another key than a new backup
+    /// would.
     pub fn is_base_due(&self, keys: &BackupKeys) -> bool {
         self.delta_bytes > self.base_bytes.max(DELTA_BYTES_MIN)
             || self.id.number() >= DELTAS_DUE
@@ -182,7 +185,8 @@ pub fn is_damage(error: &Diagnostic) -> bool {
 }
 
 impl ChainJob<'_> {
-    /// Prepares to append to a link that the ring has recorded. It checks that all links exist, and looks for a fork.
+    /// Prepares to append to a link that the ring has recorded. It checks that all links exist, and looks for
+    /// a fork.
     ///
     /// `confirm_claim` fails if another node has taken over.
     pub fn open(
@@ -235,7 +239,8 @@ impl ChainJob<'_> {
             is_encrypted: tip.id.is_encrypted(),
         };
         let new = self.transfer.store_delta(&name.to_string(), &mut content, tip.base_bytes)?;
-        // In a destination that was emptied, or has lost its mount, deltas would count as saved until the chain is opened again.
+        // In a destination that was emptied, or has lost its mount, deltas would count as saved until the
+        // chain is opened again.
         let previous = if tip.id.number() == 0 { tip.id.file() } else { receipt(&tip.id.file()) };
         drop(self.transfer.storage.read(&previous)?);
         Ok(Tip {

@@ -18,10 +18,11 @@ use errors::Diagnostic;
 use ring::RingId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// [`newest`] lists the chains of this many bases at a time. They have fewer than `FILES_MAX` files, even at their longest.
+/// [`newest`] lists the chains of this many bases at a time. They have fewer than `FILES_MAX` files, even at
+/// their longest.
 const BASES_PER_LISTING: usize = 4;
-/// It lists so many of the newest chains one by one before that. Some servers end a listing early after many delete markers, so one
-/// that began in a deleted chain could hide the newest points.
+/// It lists so many of the newest chains one by one before that. Some servers end a listing early after many
+/// delete markers, so one that began in a deleted chain could hide the newest points.
 const SINGLE_LISTINGS: usize = 8;
 /// The listings that cover the bases of several days, at one base in 15 minutes.
 const LISTINGS_MAX: usize = 128;
@@ -64,7 +65,8 @@ impl ListedChain {
         for (name, found) in files.iter().rev() {
             let tag = tag(name);
             let is_continued = parents.contains(&(name.number, tag));
-            // A successor proves that a delta was verified, even if a replica of the bucket lacks its receipt.
+            // A successor proves that a delta was verified, even if a replica of the bucket lacks its
+            // receipt.
             if found.has_receipt || is_continued {
                 parents.insert((name.number - 1, name.parent));
                 published.push(Delta { name: *name, bytes: found.bytes, is_continued, tag });
@@ -106,7 +108,8 @@ impl ListedChain {
             if rivals.iter().any(|delta| delta.name.parent != first.parent) {
                 return Some((first.number - 1).max(1));
             }
-            // A delta that is continued was recorded, so a later term of the same ring would have started after it.
+            // A delta that is continued was recorded, so a later term of the same ring would have started
+            // after it.
             let recorded = rivals.iter().find(|delta| delta.is_continued)?;
             rivals.iter().any(|delta| delta.name.term > recorded.name.term).then_some(first.number)
         })
@@ -149,7 +152,8 @@ pub(crate) fn first(
     Ok(list_files(storage, ring, sequences, STRANGERS_MAX)?.0.into_keys().next())
 }
 
-/// The chains in a range of sequence numbers, as far as `files_max` files reach, and whether there may be more.
+/// The chains in a range of sequence numbers, as far as `files_max` files reach, and whether there may be
+/// more.
 pub(crate) fn list_some(
     storage: &dyn Storage,
     ring: RingId,
@@ -182,7 +186,8 @@ pub(crate) fn of_chain(
     Ok(list(storage, ring, sequence..sequence.saturating_add(1))?.remove(&sequence).unwrap_or_default())
 }
 
-/// The newest chains below the sequence number `end`, and whether older ones may exist. `bases` are the numbers below it, in order.
+/// The newest chains below the sequence number `end`, and whether older ones may exist. `bases` are the
+/// numbers below it, in order.
 ///
 /// No further listing begins once a chain `is_enough`.
 pub(crate) fn newest(
@@ -198,8 +203,8 @@ pub(crate) fn newest(
     for (index, batch) in batches.enumerate() {
         let mut found = list(storage, ring, batch[0]..end)?;
         end = batch[0];
-        // This search passes all deleted chains, so it waits until the listings seem to have left the chains that exist.
-        // The newest base often has no delta yet.
+        // This search passes all deleted chains, so it waits until the listings seem to have left the chains
+        // that exist. The newest base often has no delta yet.
         if found.is_empty() && oldest.is_none() && index > 0 && bases[0] < end {
             oldest = Some(first(storage, ring, 0..end)?.map_or(end, |name| name.sequence));
         }

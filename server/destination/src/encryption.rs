@@ -20,7 +20,8 @@ pub fn is_encrypted(start: &[u8]) -> bool {
     start.starts_with(MAGIC)
 }
 
-/// The backup keys of a secret. The first one encrypts, and all decrypt. Without any, backups are not encrypted.
+/// The backup keys of a secret. The first one encrypts, and all decrypt. Without any, backups are not
+/// encrypted.
 #[derive(Clone, Default)]
 pub struct BackupKeys(Vec<Identity>);
 

@@ -50,7 +50,8 @@ pub fn open(location: &Location, env: &BTreeMap<String, String>) -> Result<Box<d
     Ok(open_sendable(location, env)?)
 }
 
-/// Like [`open`], for a caller that keeps the access, and with it a temporary key, from one thread to the next.
+/// Like [`open`], for a caller that keeps the access, and with it a temporary key, from one thread to the
+/// next.
 pub fn open_sendable(
     location: &Location,
     env: &BTreeMap<String, String>,

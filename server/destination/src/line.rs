@@ -43,7 +43,8 @@ pub struct Tenure {
     pub sequence: u64,
     /// The ring with whose data it began.
     pub predecessor: RingId,
-    /// The earliest ring of the line that was known then. It connects tenures between which one has saved elsewhere.
+    /// The earliest ring of the line that was known then. It connects tenures between which one has saved
+    /// elsewhere.
     pub origin: RingId,
 }
 
@@ -81,7 +82,8 @@ impl Tenure {
         if self.since_ms == 0 || storage.read(&name).is_ok() { Ok(()) } else { storage.touch(&name) }
     }
 
-    /// Marks that the file `last` has all its writes, and that no more will follow. `successor` has caused that, if any tenure has.
+    /// Marks that the file `last` has all its writes, and that no more will follow. `successor` has caused
+    /// that, if any tenure has.
     pub fn mark_end(
         self,
         storage: &dyn Storage,
@@ -221,7 +223,8 @@ impl Lines {
 
     /// The newest of some points of one ring, which are in order.
     ///
-    /// A base that was being written during a demotion may be listed after the delta that has the last writes.
+    /// A base that was being written during a demotion may be listed after the delta that has the last
+    /// writes.
     pub fn newest<'a>(&self, of_ring: &[&'a StoredBackup]) -> Option<&'a StoredBackup> {
         let last = *of_ring.last()?;
         let tenure = self.tenure_of(last);
@@ -232,7 +235,8 @@ impl Lines {
         Some(of_tenure.find(|point| self.ends_with(point)).unwrap_or(&last))
     }
 
-    /// The newest point of each ring that no other has replaced, with the newest first. `points` are by ring and in order.
+    /// The newest point of each ring that no other has replaced, with the newest first. `points` are by ring
+    /// and in order.
     ///
     /// `active_ms` gives the last time at which the ring of a point is known to have served.
     pub fn heads<'a>(

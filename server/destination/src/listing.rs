@@ -68,7 +68,8 @@ impl Listing {
         named.filter_map(|(name, bytes)| Some((BackupName::parse(name)?, *bytes)))
     }
 
-    /// The names of the backups that are being written or were interrupted, and whether a file of that name exists.
+    /// The names of the backups that are being written or were interrupted, and whether a file of that name
+    /// exists.
     pub fn unfinished_files(&self) -> impl DoubleEndedIterator<Item = (&str, bool)> {
         let begun = self.files.keys().filter_map(|name| name.strip_suffix(PARTIAL_SUFFIX));
         let own = begun.filter(|name| BackupName::parse(name).is_some() || ManualName::parse(name).is_some());

@@ -10,7 +10,8 @@ pub(crate) const PREFIX: &str = "kvnode-";
 /// It keeps the many deltas out of a listing of the full backups.
 const DELTA_PREFIX: &str = "delta-";
 
-/// The name of a scheduled backup, such as `kvnode-r-3f9a6c01d27be845-0000000042-20261226T030002Z.backup.age`.
+/// The name of a scheduled backup, such as
+/// `kvnode-r-3f9a6c01d27be845-0000000042-20261226T030002Z.backup.age`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupName {
     /// The ring that it holds.
@@ -62,7 +63,8 @@ impl fmt::Display for BackupName {
     }
 }
 
-/// The name of a backup that a command has written, such as `kvnode-r-3f9a6c01d27be845-manual-20261226T030002Z.backup.age`.
+/// The name of a backup that a command has written, such as
+/// `kvnode-r-3f9a6c01d27be845-manual-20261226T030002Z.backup.age`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ManualName {
     pub(crate) ring: RingId,
@@ -84,7 +86,8 @@ impl fmt::Display for ManualName {
     }
 }
 
-/// The name of a delta, such as `delta-r-3f9a6c01d27be845-0000000042-00017-3-42-20261226T030252.250Z-81920-5c1e07aa.delta.age`.
+/// The name of a delta, such as
+/// `delta-r-3f9a6c01d27be845-0000000042-00017-3-42-20261226T030252.250Z-81920-5c1e07aa.delta.age`.
 ///
 /// It has all that a listing, the choice of a point and the retention need, so these read no file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -178,7 +181,8 @@ impl LossMark {
     }
 }
 
-/// An empty file that says from which sequence number on the backups are of two copies of a ring, or of one again.
+/// An empty file that says from which sequence number on the backups are of two copies of a ring, or of one
+/// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ForkMark {
     pub(crate) sequence: u64,

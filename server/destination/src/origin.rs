@@ -18,7 +18,8 @@ use crate::storage::Storage;
 use crate::transfer::Transfer;
 use errors::Diagnostic;
 
-/// Returns the keys with which `chosen` may be read. `earlier` are the backups and deltas of its ring before it.
+/// Returns the keys with which `chosen` may be read. `earlier` are the backups and deltas of its ring before
+/// it.
 ///
 /// The first `trusted` keys belong to secrets that are not retired. The retired keys follow, newest first.
 pub fn check(
@@ -43,7 +44,8 @@ pub fn check(
     };
     let retired = position(chosen)?.filter(|position| *position >= trusted);
     if let Some(retired) = retired {
-        // A new key is soon followed by a base, so one delta stands for the thousands before it. A missing one has no size.
+        // A new key is soon followed by a base, so one delta stands for the thousands before it. A missing
+        // one has no size.
         let last_delta = earlier.iter().rfind(|other| is_delta(&other.name) && other.bytes > 0);
         for other in last_delta.into_iter().chain(earlier.iter().rev().filter(|other| !is_delta(&other.name)))
         {

@@ -6,7 +6,8 @@ use errors::Diagnostic;
 use std::io::{self, Read};
 use std::time::Instant;
 
-/// A backup rests this many times as long as it has worked. Waiting for the ring counts as work, so a busy ring gets longer rests.
+/// A backup rests this many times as long as it has worked. Waiting for the ring counts as work, so a busy
+/// ring gets longer rests.
 const REST_FACTOR: u32 = 3;
 const WORK_MIN: Duration = Duration::from_millis(1);
 /// A longer wait for the network has left the CPU to clients anyway.

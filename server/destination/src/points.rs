@@ -70,7 +70,8 @@ struct Chain {
 }
 
 impl Points {
-    /// What a restore chooses from: the points of one ring or of all, up to about the time `at_ms`. It also returns their listing.
+    /// What a restore chooses from: the points of one ring or of all, up to about the time `at_ms`. It also
+    /// returns their listing.
     pub fn for_restore(
         storage: &dyn Storage,
         ring: Option<RingId>,
@@ -82,7 +83,8 @@ impl Points {
         Ok((points, listing))
     }
 
-    /// Adds the deltas to the result of [`Listing::restorable`]. It lists those of one ring or of all, up to about the time `at_ms`.
+    /// Adds the deltas to the result of [`Listing::restorable`]. It lists those of one ring or of all, up to
+    /// about the time `at_ms`.
     pub fn read(
         storage: &dyn Storage,
         listing: &Listing,
@@ -92,7 +94,8 @@ impl Points {
         reach: Reach,
     ) -> Result<Points, Diagnostic> {
         let (mut points, mut backups) = (Points::default(), backups.into_iter().peekable());
-        // A ring stays in its chain until it has recorded a newer base, however many were published. A delta shows that it has.
+        // A ring stays in its chain until it has recorded a newer base, however many were published. A delta
+        // shows that it has.
         let is_admitted = |delta: &Delta| at_ms.is_none_or(|at_ms| delta.name.time_ms <= at_ms);
         let is_enough =
             |chain: &ListedChain| reach == Reach::Point && chain.published.iter().any(is_admitted);
@@ -142,12 +145,14 @@ impl Points {
         Ok(Some(Points { chains, ..Points::default() }))
     }
 
-    /// The full backups and the deltas, by ring and with the oldest first. A delta that is missing has the size 0.
+    /// The full backups and the deltas, by ring and with the oldest first. A delta that is missing has the
+    /// size 0.
     pub fn all(&self) -> &[StoredBackup] {
         &self.all
     }
 
-    /// The files that a delta needs by their numbers, from the base to itself. Returns `None` for a full backup.
+    /// The files that a delta needs by their numbers, from the base to itself. Returns `None` for a full
+    /// backup.
     pub fn links(&self, name: &str) -> Option<Vec<StoredLink>> {
         let name = DeltaName::parse(name)?;
         let chain = self.chains.get(&(name.ring, name.sequence))?;
@@ -264,7 +269,8 @@ fn in_order(
     all
 }
 
-/// A chain goes on while the next base is written. Only the deltas of that period are ordered by two nodes' clocks.
+/// A chain goes on while the next base is written. Only the deltas of that period are ordered by two nodes'
+/// clocks.
 fn precedes(delta: &DeltaName, base: &BackupName, listing: &Listing) -> bool {
     // The other copy of a ring has its own numbers, and must not hide the one that has taken over.
     let ends_fork = || {

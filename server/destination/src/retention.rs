@@ -17,7 +17,8 @@ const PERIODS: [(u64, usize); 3] = [(3600, 24), (86_400, 14), (7 * 86_400, 8)];
 const LOSSES: usize = 4;
 /// The deltas of at least this time stay.
 const WINDOW_S: u64 = 86_400;
-/// The time between two bases counts up to this, which is therefore the most that a jump of the clock takes from that window.
+/// The time between two bases counts up to this, which is therefore the most that a jump of the clock takes
+/// from that window.
 const STEP_MAX_S: u64 = 6 * 3600;
 
 /// What stays of a ring's files.

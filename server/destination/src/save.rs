@@ -24,11 +24,13 @@ use errors::Diagnostic;
 use ring::RingId;
 use std::io::Read;
 
-/// The pages that the ring has read ahead, and a block in its stages. A larger value is held a few times on top of this.
+/// The pages that the ring has read ahead, and a block in its stages. A larger value is held a few times on
+/// top of this.
 const STREAM_BYTES: usize = 8 << 20;
 /// With a key that may write but not read, each further attempt would leave another file.
 const UNREADABLE_UPLOADS_MAX: usize = 3;
-/// An idle ring reads its newest backup again once in so many attempts, which is daily by default. Providers bill downloads.
+/// An idle ring reads its newest backup again once in so many attempts, which is daily by default. Providers
+/// bill downloads.
 const ATTEMPTS_PER_CHECK: u64 = 96;
 
 /// The memory that a backup of about this size needs.
@@ -136,12 +138,14 @@ impl SavedRing for Base<'_> {
 }
 
 impl SaveJob<'_> {
-    /// Stores a backup, unless the previous one has the same content and is still the newest intact one in the destination.
+    /// Stores a backup, unless the previous one has the same content and is still the newest intact one in
+    /// the destination.
     pub fn run(&self, source: &dyn SavedRing) -> Result<AttemptEnd, Diagnostic> {
         Ok(self.attempt(source, false)?.0)
     }
 
-    /// Stores a backup that begins a chain. It is always a new file, because deltas start from the position in its header.
+    /// Stores a backup that begins a chain. It is always a new file, because deltas start from the position
+    /// in its header.
     pub fn run_base(&self, source: &dyn SavedRing) -> Result<(AttemptEnd, LinkId), Diagnostic> {
         let (end, written) = self.attempt(&Base(source), true)?;
         Ok((end, written.expect("a base is always written")))
@@ -236,7 +240,8 @@ impl SaveJob<'_> {
         sequence_min: u64,
     ) -> Result<(Saved, Option<LinkId>), Diagnostic> {
         let (transfer, newest) = (self.transfer, listing.published().next_back());
-        // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
+        // An interrupted attempt may still publish its file, which would then look foreign unless a later one
+        // is recorded.
         let previous = self.previous.filter(|_| self.failures == 0 && !needs_file);
         let previous = previous.filter(|saved| newest == Some((saved.name, saved.bytes)));
         // A restore would apply its deltas, although the ring may have gone back to its content since.
@@ -292,7 +297,8 @@ impl SaveJob<'_> {
         digest.is_ok_and(|digest| digest == saved.digest)
     }
 
-    /// Reads the start of every encrypted backup, and of the first and last of its deltas, unless the same keys have opened them before.
+    /// Reads the start of every encrypted backup, and of the first and last of its deltas, unless the same
+    /// keys have opened them before.
     fn check_keys(&self) -> Result<KeyCheck, Diagnostic> {
         let mut check = KeyCheck { keys: self.transfer.keys.digest(), undecryptable: 0 };
         if self.previous.is_some_and(|previous| previous.key_check == check) {

@@ -19,7 +19,8 @@ use std::io::Read;
 pub const INTERVALS_PER_RENEWAL: u32 = 6;
 const FILE_BYTES_MAX: u64 = 4 << 10;
 const HOUR_MS: u64 = 3_600_000;
-/// For so many hours, a writer stays with a file that it could not write. A write-once bucket thus gets one a day.
+/// For so many hours, a writer stays with a file that it could not write. A write-once bucket thus gets one a
+/// day.
 const REFUSED_HOURS_MAX: u64 = 24;
 
 /// The content of that file.

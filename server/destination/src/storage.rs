@@ -14,7 +14,8 @@ use std::io::{Read, Write};
 
 pub(crate) const PARTIAL_SUFFIX: &str = ".partial";
 pub(crate) const RECEIPT_SUFFIX: &str = ".verified";
-/// The most files in a listing. A ring keeps about 60 backups, but in a write-once bucket each stays, and has three files.
+/// The most files in a listing. A ring keeps about 60 backups, but in a write-once bucket each stays, and has
+/// three files.
 pub(crate) const FILES_MAX: usize = 150_000;
 /// The detail of an error that a write-once bucket has given for an object that is still locked.
 pub(crate) const LOCKED: &str = "locked";
@@ -44,12 +45,14 @@ pub trait Storage {
     fn delete(&self, name: &str) -> Result<(), Diagnostic>;
     /// Starts a file of about this size, or less.
     fn create(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic>;
-    /// Starts a file under its final name. It gets an entry `NAME.partial` only if an interruption could leave hidden parts.
+    /// Starts a file under its final name. It gets an entry `NAME.partial` only if an interruption could
+    /// leave hidden parts.
     fn create_unmarked(&self, name: &str, bytes_estimate: u64) -> Result<Box<dyn Upload + '_>, Diagnostic>;
     /// Removes the parts of an upload that was not completed, even if another process started it.
     fn abort(&self, name: &str) -> Result<(), Diagnostic>;
 
-    /// Reads small files of known sizes at once, where that saves round trips. The caller opens any that are left out with `read`.
+    /// Reads small files of known sizes at once, where that saves round trips. The caller opens any that are
+    /// left out with `read`.
     fn read_together(&self, _files: &[(&str, u64)]) -> BTreeMap<String, Vec<u8>> {
         BTreeMap::new()
     }

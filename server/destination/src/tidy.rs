@@ -41,7 +41,8 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
     // A backup of 0.6 has no receipt, and a replica of the bucket would not list it.
     let confirmed =
         try_each(kept().filter(|name| !listing.contains(&receipt(name))), |name| storage.confirm(&name));
-    // Nearly all recent bases have deltas, and there can be thousands. Asking would take a listing for each, at every base.
+    // Nearly all recent bases have deltas, and there can be thousands. Asking would take a listing for each,
+    // at every base.
     let spared_from =
         oldest_delta.filter(|_| is_base).map_or(u64::MAX, |oldest| oldest.sequence.max(window_start));
     let deleted = try_each(surplus.iter().filter(|name| name.sequence < spared_from), |name| {

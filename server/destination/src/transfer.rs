@@ -53,7 +53,8 @@ pub(crate) enum Unsettled {
 }
 
 impl Transfer<'_> {
-    /// Stores, verifies and publishes a backup. Returns `None`, and leaves nothing, if it has the digest `unwanted`.
+    /// Stores, verifies and publishes a backup. Returns `None`, and leaves nothing, if it has the digest
+    /// `unwanted`.
     pub(crate) fn store(
         self,
         name: &str,
@@ -79,7 +80,8 @@ impl Transfer<'_> {
         bytes_estimate: u64,
     ) -> Result<Published, Diagnostic> {
         let uploaded = self.upload(name, source, bytes_estimate, None).inspect_err(|error| {
-            // A directory keeps what was written, so the attempts at a large delta would use up its file system.
+            // A directory keeps what was written, so the attempts at a large delta would use up its file
+            // system.
             if DAMAGE.contains(&error.code) || matches!(self.storage.location(), Location::Directory(_)) {
                 _ = self.storage.delete(name);
             }
@@ -132,9 +134,11 @@ impl Transfer<'_> {
         verify().or_else(|e| if DAMAGE.contains(&e.code) { verify() } else { Err(e) })
     }
 
-    /// Publishes an upload that verifies, and removes one that is damaged or incomplete. Any other is left as it is.
+    /// Publishes an upload that verifies, and removes one that is damaged or incomplete. Any other is left as
+    /// it is.
     ///
-    /// Unless an upload `is_obsolete`, its marker stays while its writer could still complete it. That file would count as verified.
+    /// Unless an upload `is_obsolete`, its marker stays while its writer could still complete it. That file
+    /// would count as verified.
     pub(crate) fn settle(self, name: &str, is_obsolete: bool) -> Result<(), Unsettled> {
         let (storage, file) = (self.storage, &self.storage.upload_file(name));
         if !storage.list(file).map_err(Unsettled::Unreadable)?.contains_key(file) {

@@ -144,7 +144,8 @@ pub fn encode(query: &Query, answer: Answer, transport: Transport) -> Result<Vec
 
 /// Returns `None` if the message does not fit.
 fn encode_whole(message: &Message, limit: u16) -> Result<Option<Vec<u8>>, ProtoError> {
-    // hickory writes a name in full before it compresses it, so at the limit itself it would cut records that fit.
+    // hickory writes a name in full before it compresses it, so at the limit itself it would cut records that
+    // fit.
     let bytes = encode_truncating(message, limit.saturating_add(u16::from(u8::MAX)))?;
     let is_complete = !Header::from_bytes(&bytes)?.truncation;
     Ok((is_complete && bytes.len() <= usize::from(limit)).then_some(bytes))

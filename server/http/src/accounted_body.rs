@@ -15,7 +15,8 @@ type NextFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// Settles the account of a call, and charges its response instead.
 ///
-/// A response of known length is reserved before its status is sent, so that the client can get an error instead.
+/// A response of known length is reserved before its status is sent, so that the client can get an error
+/// instead.
 pub(super) fn account_response(
     answer: Response<Body>,
     account: Account,

@@ -116,8 +116,8 @@ impl ConnectionAdmission {
         self.slots.available_permits()
     }
 
-    /// The connection's slot, and why its calls are rejected if they are. `None` if it must be closed immediately.
-    /// `closing` is cancelled to evict it.
+    /// The connection's slot, and why its calls are rejected if they are. `None` if it must be closed
+    /// immediately. `closing` is cancelled to evict it.
     pub(super) async fn admit(
         &self,
         connection: &Arc<Connection>,

@@ -39,7 +39,8 @@ impl AuthorityFilter {
         AuthorityFilter { partial: BytesMut::new(), skip_bytes: PREFACE.len(), has_replaced: false }
     }
 
-    /// Appends to `output` what `h2` may read. Returns false once the connection needs no more filtering; nothing is held back then.
+    /// Appends to `output` what `h2` may read. Returns false once the connection needs no more filtering;
+    /// nothing is held back then.
     pub(super) fn push(&mut self, input: &[u8], output: &mut BytesMut) -> bool {
         self.partial.extend_from_slice(input);
         loop {

@@ -25,7 +25,8 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 const TIME_MAX: Duration = Duration::from_mins(1);
 /// The time that each byte adds to that: what it takes at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
-/// A large request holds its memory from its announcement on. It loses that when nothing more has arrived for this long.
+/// A large request holds its memory from its announcement on. It loses that when nothing more has arrived for
+/// this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The body of a client's request.
@@ -60,12 +61,14 @@ impl ClientBody {
         &self.account
     }
 
-    /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one offloads the call.
+    /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one
+    /// offloads the call.
     pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
         let (mut bytes, mut data, began) = (Vec::new(), Bytes::new(), Instant::now());
         let mut grant = self.account.grant(Class::Requests);
         loop {
-            // All that is announced is paid for at once. Otherwise concurrent uploads take each other's memory, and all fail halfway.
+            // All that is announced is paid for at once. Otherwise concurrent uploads take each other's
+            // memory, and all fail halfway.
             let needed = self.announced_bytes.max(bytes.len() + data.len());
             if needed > bytes_max {
                 return Err(BodyError::TooLong(bytes_max));

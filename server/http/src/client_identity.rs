@@ -10,11 +10,13 @@ use std::sync::Arc;
 use tls::MaybeTlsStream;
 use tokio::net::TcpStream;
 
-/// The IP address from which a request came. It is in the extensions of every request that is not a gRPC call.
+/// The IP address from which a request came. It is in the extensions of every request that is not a gRPC
+/// call.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientAddress(pub IpAddr);
 
-/// The etcd key space that a listener is bound to. It is in the extensions of every request that arrives there, as an `Arc`.
+/// The etcd key space that a listener is bound to. It is in the extensions of every request that arrives
+/// there, as an `Arc`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ListenerBinding {
     /// The name of the collection.

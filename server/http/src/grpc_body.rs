@@ -48,10 +48,11 @@ impl GrpcRequestBody {
         GrpcRequestBody { body, framing, held: None, unpaid_bytes: None, room, grant, buffer_bytes: 0 }
     }
 
-    /// Notes the memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
-    /// length of the messages that `data` completes.
+    /// Notes the memory for each message as soon as its length is known, because tonic allocates that length
+    /// at once. Returns the length of the messages that `data` completes.
     fn measure(&mut self, data: &[u8]) -> usize {
-        // tonic reads on only after it has decoded all complete messages. A long-lived stream must not accumulate them.
+        // tonic reads on only after it has decoded all complete messages. A long-lived stream must not
+        // accumulate them.
         let mut bytes = self.framing.missing_bytes().map_or(0, |_| message_cost(self.framing.length()));
         let completed_bytes = self.framing.advance(data, |length| {
             bytes += message_cost(length);
@@ -94,8 +95,8 @@ struct Framing {
 }
 
 impl Framing {
-    /// Calls `announced` with the length of each message whose prefix ends in `data`, and returns the length of those that end
-    /// in it.
+    /// Calls `announced` with the length of each message whose prefix ends in `data`, and returns the length
+    /// of those that end in it.
     fn advance(&mut self, mut data: &[u8], mut announced: impl FnMut(usize)) -> usize {
         let mut completed_bytes = 0;
         while let Some((&first, rest)) = data.split_first() {

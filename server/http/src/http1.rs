@@ -26,7 +26,8 @@ use tokio::time::{Instant, sleep};
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// How often a half-closed connection checks whether others need its memory.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Tells a direct client which routes of this release it may use. Behind a proxy, its next request could reach an older node.
+/// Tells a direct client which routes of this release it may use. Behind a proxy, its next request could
+/// reach an older node.
 static FEATURES: HeaderName = HeaderName::from_static("x-kvnode-features");
 const FEATURE_NAMES: &str = "raw-values, combined-items";
 
@@ -63,7 +64,8 @@ pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Resu
     let mut abandoned = pin!(async {
         poll_fn(|context| stream.lock().poll_eof(context)).await;
         let closed_at = Instant::now();
-        // HTTP/1 has no ping that could tell a watcher that has gone from one that has only closed its sending side.
+        // HTTP/1 has no ping that could tell a watcher that has gone from one that has only closed its
+        // sending side.
         while !is_queued.load(Ordering::Relaxed)
             && closed_at.elapsed() < HALF_CLOSED_MAX
             && !router.client.accounts.waits_in_scarce_memory()

@@ -50,10 +50,12 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// Streams that a client may reset before they are accepted: as many as it may open. With a lower limit, a
 /// client that cancels many calls at once would lose its connection, and the other calls on it.
 const PENDING_RESETS_MAX: usize = 4096;
-/// `h2` charges each small DATA frame up to 256 bytes until it is read, and closes the connection beyond this budget. Frames of a call
-/// that has ended are never read, and take no memory. This allows a whole window of lease renewals or watch requests to be among them.
+/// `h2` charges each small DATA frame up to 256 bytes until it is read, and closes the connection beyond this
+/// budget. Frames of a call that has ended are never read, and take no memory. This allows a whole window of
+/// lease renewals or watch requests to be among them.
 const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
-/// A stream with this much unsent data gets no more. `h2` needs about 300 bytes for each frame, however small.
+/// A stream with this much unsent data gets no more. `h2` needs about 300 bytes for each frame, however
+/// small.
 const UNSENT_BYTES_MAX: usize = 512;
 /// Approximate memory used by a partly received call, whatever its content.
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
@@ -74,8 +76,8 @@ struct Http2Connection {
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
     /// The request bodies that are still arriving.
     pumps: RefCell<FuturesUnordered<RequestPump>>,
-    /// Set once the connection carries a call that any node could answer, so that it is drained when this node leaves.
-    /// Administration and health checks are meant for this node, and do not set it.
+    /// Set once the connection carries a call that any node could answer, so that it is drained when this
+    /// node leaves. Administration and health checks are meant for this node, and do not set it.
     drain_guard: RefCell<Option<DrainGuard>>,
     /// Cancelled when the client is asked to use another connection. It ends the streams of calls.
     closing: CancellationToken,
@@ -374,7 +376,8 @@ impl MessageReader {
         None
     }
 
-    /// Waits for the message. `None` if the call needs the slow path, which also reports a body that ends early.
+    /// Waits for the message. `None` if the call needs the slow path, which also reports a body that ends
+    /// early.
     async fn read_rest(
         &mut self,
         body: &mut RequestStream,

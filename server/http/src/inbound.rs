@@ -15,10 +15,12 @@ use std::io;
 use std::rc::Rc;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Reading pauses after this many bytes until their requests have been accepted. `h2` closes a connection with too many cancelled
-/// requests that were not accepted yet, and a backlog after a pause of the node can hold any number of them.
+/// Reading pauses after this many bytes until their requests have been accepted. `h2` closes a connection
+/// with too many cancelled requests that were not accepted yet, and a backlog after a pause of the node can
+/// hold any number of them.
 const BATCH_BYTES: usize = 32 << 10;
-/// Reading also pauses after this many frames. `h2` never frees the 300 bytes that it needs for each frame that it holds at once.
+/// Reading also pauses after this many frames. `h2` never frees the 300 bytes that it needs for each frame
+/// that it holds at once.
 const BATCH_FRAMES: usize = 64;
 /// A batch does not end between the frames of a typical call.
 const CALL_FRAMES: usize = 3;
@@ -43,9 +45,11 @@ pub(super) struct SocketState {
 }
 
 impl SocketState {
-    /// Starts the next batch. Returns whether reading had paused: no waker is registered then, so the caller must poll again.
+    /// Starts the next batch. Returns whether reading had paused: no waker is registered then, so the caller
+    /// must poll again.
     ///
-    /// A client that does not read gets no more frames in, because each could add a response. The blocked write wakes the caller.
+    /// A client that does not read gets no more frames in, because each could add a response. The blocked
+    /// write wakes the caller.
     pub(super) fn next_batch(&self) -> bool {
         let has_paused = self.batch_bytes.take() >= BATCH_BYTES;
         if self.is_write_blocked.get() {
@@ -172,7 +176,8 @@ impl AsyncRead for Inbound {
     }
 }
 
-/// Not vectored: `h2` then copies values of up to 1 KiB next to their frame headers, and a response takes one write.
+/// Not vectored: `h2` then copies values of up to 1 KiB next to their frame headers, and a response takes one
+/// write.
 impl AsyncWrite for Inbound {
     fn poll_write(
         mut self: Pin<&mut Self>,

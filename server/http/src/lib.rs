@@ -75,8 +75,8 @@ const FIRST_BYTE_AT_SHUTDOWN: Duration = Duration::from_secs(1);
 const ACCEPT_GRACE: Duration = Duration::from_millis(20);
 /// Disconnects a client that reads nothing for this long: its response may hold many megabytes.
 const UNREAD_MAX: Duration = Duration::from_mins(1);
-/// How long a client that has closed its sending side may wait for responses: longer than the deadline of an operation. TCP does
-/// not distinguish it from a client that has gone.
+/// How long a client that has closed its sending side may wait for responses: longer than the deadline of an
+/// operation. TCP does not distinguish it from a client that has gone.
 pub const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
 /// How long an exiting node waits for the first request of a new HTTP/2 connection.
 const FIRST_REQUEST_AT_EXIT: Duration = Duration::from_millis(250);
@@ -93,7 +93,8 @@ pub struct ClientServer {
     admission: ConnectionAdmission,
     /// Connections that have not sent anything yet.
     idle: IdleConnections,
-    /// Further listeners, not yet registered with a runtime, each with the etcd key space that it is bound to.
+    /// Further listeners, not yet registered with a runtime, each with the etcd key space that it is bound
+    /// to.
     etcd_listeners: Vec<(std::net::TcpListener, Option<String>)>,
     /// No connection is accepted before this is cancelled.
     opened: Option<CancellationToken>,
@@ -183,7 +184,8 @@ impl ClientServer {
         }
     }
 
-    /// What the event loop runs in order to serve `listener`. Must be called in the runtime that created the listener.
+    /// What the event loop runs in order to serve `listener`. Must be called in the runtime that created the
+    /// listener.
     pub fn listen_on(self, listener: TcpListener) -> io::Result<ClientListener> {
         // A tokio listener is tied to the runtime that created it.
         let listener = listener.into_std()?;
@@ -244,7 +246,8 @@ impl ClientServer {
         served: Arc<DropGuard>,
     ) {
         let opened_at = Instant::now();
-        // A call without an address would be missing in the audit log. Its client has already reset the connection.
+        // A call without an address would be missing in the audit log. Its client has already reset the
+        // connection.
         let Ok(from) = stream.peer_addr() else { return };
         // Its first call may be in flight. Wait and reject it, so that its outcome is not unknown.
         let too_late = async {
@@ -348,8 +351,9 @@ async fn with_close_deadline<T: Default>(
 
 /// Keeps gRPC load balancers off an exiting node; none if the connection was refused.
 ///
-/// They reconnect right after GOAWAY, and send calls to every connection on which the server's SETTINGS have arrived. Without
-/// SETTINGS their attempt fails, and they use the other endpoints. A client that sends a request without waiting is served.
+/// They reconnect right after GOAWAY, and send calls to every connection on which the server's SETTINGS have
+/// arrived. Without SETTINGS their attempt fails, and they use the other endpoints. A client that sends a
+/// request without waiting is served.
 async fn refuse_unless_used(stream: &mut ClientStream) -> Option<()> {
     if tokio::time::timeout(FIRST_REQUEST_AT_EXIT, stream.read_until_request()).await == Ok(true) {
         return Some(());

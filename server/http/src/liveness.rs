@@ -19,9 +19,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 /// The steps of a graceful shutdown.
 ///
-/// `h2` alone sends GOAWAY and PING, and ignores the streams that follow the pong. gRPC's C core writes its pong ahead of requests
-/// that it has already queued, each with a WINDOW_UPDATE. `h2` 0.4 treats that frame on an ignored stream as a connection error, which
-/// fails all calls in flight. An earlier GOAWAY and one more round trip let those requests arrive in time.
+/// `h2` alone sends GOAWAY and PING, and ignores the streams that follow the pong. gRPC's C core writes its
+/// pong ahead of requests that it has already queued, each with a WINDOW_UPDATE. `h2` 0.4 treats that frame
+/// on an ignored stream as a connection error, which fails all calls in flight. An earlier GOAWAY and one
+/// more round trip let those requests arrive in time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shutdown {
     NotStarted,

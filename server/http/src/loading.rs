@@ -31,7 +31,8 @@ const CONNECTIONS_MAX: usize = 256;
 /// A connection is closed after this time, so that idle ones cannot keep probes out.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Serves `listener` until the future is dropped, which also closes its connections. `percent` is the progress.
+/// Serves `listener` until the future is dropped, which also closes its connections. `percent` is the
+/// progress.
 pub fn serve(
     listener: &TcpListener,
     tls: Option<Arc<NodeTls>>,

@@ -150,7 +150,8 @@ impl ResultSlot {
         ResultSlot { outbox: Arc::clone(outbox), number, grant: Some(grant) }
     }
 
-    /// Sends a framed response, whose first part has the prefix. `paid` counts it, unless the parts are attached to grants.
+    /// Sends a framed response, whose first part has the prefix. `paid` counts it, unless the parts are
+    /// attached to grants.
     pub(crate) fn send_parts(mut self, parts: &mut [Bytes], paid: Option<Grant>) {
         let Some(first) = parts.first_mut().filter(|first| first.len() >= PREFIX_BYTES) else { return };
         first.advance(PREFIX_BYTES);

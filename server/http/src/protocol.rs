@@ -48,7 +48,8 @@ pub trait Protocol: Send + Sync {
     /// How requests for `path` are treated; `None` if the path is not this protocol's.
     fn route(&self, path: &str) -> Option<Route>;
 
-    /// Answers a request for one of its paths. `api` has the call's account, and its caller if the route asks for that.
+    /// Answers a request for one of its paths. `api` has the call's account, and its caller if the route asks
+    /// for that.
     fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture;
 
     /// The response to a request, other than gRPC, that was refused before [`Protocol::call`].
@@ -79,7 +80,8 @@ pub trait Protocol: Send + Sync {
         call.responder.send_status(tonic::Status::unimplemented(call.request.uri().path()));
     }
 
-    /// How a call on a stream of [`FastPath::Calls`] is served. It has no `message` if that is still arriving.
+    /// How a call on a stream of [`FastPath::Calls`] is served. It has no `message` if that is still
+    /// arriving.
     fn packing(&self, _path: &str, _message: Option<&[u8]>) -> Packing {
         Packing::Unsupported
     }
@@ -89,7 +91,8 @@ pub trait Protocol: Send + Sync {
         call.responder.send_status(tonic::Status::unimplemented(call.path));
     }
 
-    /// Whether [`Protocol::serve_http1`] should get an HTTP/1 connection that begins with these bytes, at most 24.
+    /// Whether [`Protocol::serve_http1`] should get an HTTP/1 connection that begins with these bytes, at
+    /// most 24.
     fn claims_http1(&self, _first: &[u8]) -> bool {
         false
     }
@@ -108,7 +111,8 @@ pub trait Protocol: Send + Sync {
 /// What the client port does for the requests of a path.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Route {
-    /// The router refuses callers that it cannot authenticate. Otherwise the path needs no login, or the protocol authenticates.
+    /// The router refuses callers that it cannot authenticate. Otherwise the path needs no login, or the
+    /// protocol authenticates.
     pub needs_auth: bool,
     /// Which requests from a public address the router passes on.
     pub from_public: FromPublic,
@@ -122,8 +126,8 @@ pub struct Route {
     pub refuses_over_limit_itself: bool,
     /// An HTTP/1 client that closes its sending side cancels the request at once.
     pub is_cancelled_by_eof: bool,
-    /// The response is a long-lived stream that is cheap to poll, so the task of its HTTP/2 connection sends it. The protocol
-    /// charges its frames itself, because many streams share them.
+    /// The response is a long-lived stream that is cheap to poll, so the task of its HTTP/2 connection sends
+    /// it. The protocol charges its frames itself, because many streams share them.
     pub is_cheap_stream: bool,
     /// What a call means for its HTTP/2 connection when the node leaves.
     pub draining: Draining,
@@ -135,7 +139,8 @@ pub enum FromPublic {
     /// Those that the router can authenticate, even if the path needs no login.
     #[default]
     Authenticated,
-    /// All, at a node that requires a login. The protocol authenticates them, or serves what a client needs to log in.
+    /// All, at a node that requires a login. The protocol authenticates them, or serves what a client needs
+    /// to log in.
     Login,
     /// All. The path is a health probe.
     Probe,

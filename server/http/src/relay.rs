@@ -92,7 +92,8 @@ async fn send(
     }
 }
 
-/// Sends a part of a watch's response. If the watch has to give way, it resets the stream, which drops all that is queued.
+/// Sends a part of a watch's response. If the watch has to give way, it resets the stream, which drops all
+/// that is queued.
 async fn send_events(
     stream: &mut SendStream<Bytes>,
     watch: &Account,
@@ -109,11 +110,13 @@ async fn send_events(
             () = given_way => false,
         };
         if !has_capacity {
-            // A status cannot interrupt a message. gRPC reports this reason as UNAVAILABLE, after which clients resume a watch.
+            // A status cannot interrupt a message. gRPC reports this reason as UNAVAILABLE, after which
+            // clients resume a watch.
             stream.send_reset(h2::Reason::REFUSED_STREAM);
             return Err("the client does not read".into());
         } else if data.len() <= PIECE_BYTES {
-            // The end of a large message must not keep all of it in the queue, where nothing would notice a stall.
+            // The end of a large message must not keep all of it in the queue, where nothing would notice a
+            // stall.
             let last = if is_large { Bytes::copy_from_slice(&data) } else { data };
             return Ok(stream.send_data(last, is_last)?);
         }

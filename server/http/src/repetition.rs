@@ -19,7 +19,8 @@ use tonic::metadata::MetadataMap;
 static TICKET: HeaderName = HeaderName::from_static(TICKET_HEADER);
 static TICKET_USED: HeaderName = HeaderName::from_static(TICKET_USED_HEADER);
 static DIRECT: HeaderName = HeaderName::from_static(DIRECT_HEADER);
-/// A proxy must not pass this value of `Connection` on (RFC 9110, section 7.6.1). HAProxy removes only its first option.
+/// A proxy must not pass this value of `Connection` on (RFC 9110, section 7.6.1). HAProxy removes only its
+/// first option.
 const DIRECT_PROBE: &str = "keep-alive, x-kvnode-direct";
 /// These reveal a proxy that passes it on all the same, as some configurations for WebSockets do.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
@@ -29,7 +30,8 @@ pub(crate) fn is_direct(request: &HeaderMap) -> bool {
     request.get(CONNECTION).is_some_and(|options| options == DIRECT_PROBE) && !names_proxy(request)
 }
 
-/// The same for a client of HTTP/2, which has no header that a proxy must remove. It names its own address instead.
+/// The same for a client of HTTP/2, which has no header that a proxy must remove. It names its own address
+/// instead.
 pub(crate) fn is_direct_from(peer: SocketAddr, request: &HeaderMap) -> bool {
     let plain = |address: SocketAddr| (address.ip().to_canonical(), address.port());
     let named = request.get(&DIRECT).and_then(|address| address.to_str().ok()?.parse().ok());

@@ -50,8 +50,9 @@ impl Router {
         Ok(())
     }
 
-    /// Checks the address, runs the CSRF check, then identifies the caller. gRPC requests must have the gRPC content type: a
-    /// browser sends that cross-site only after a CORS preflight, which this server never approves.
+    /// Checks the address, runs the CSRF check, then identifies the caller. gRPC requests must have the gRPC
+    /// content type: a browser sends that cross-site only after a CORS preflight, which this server never
+    /// approves.
     fn authenticate(&self, route: Route, request: &Request<ClientBody>) -> Result<Caller, Diagnostic> {
         self.client.identity.check_tls()?;
         match route.from_public {
@@ -71,14 +72,16 @@ impl Router {
         if !route.needs_auth {
             Ok(Caller::UNAUTHENTICATED)
         } else if request.method() == Method::OPTIONS && !route.is_grpc_only {
-            // Pages answer OPTIONS without credentials. One that overlooks the method must not run the request.
+            // Pages answer OPTIONS without credentials. One that overlooks the method must not run the
+            // request.
             Ok(Caller::nobody())
         } else {
             self.server.api.info().access.authenticate(request.headers(), request.extensions())
         }
     }
 
-    /// Serves a request. It counts against the memory budget until it is answered, then its response until sent.
+    /// Serves a request. It counts against the memory budget until it is answered, then its response until
+    /// sent.
     pub(super) fn answer(self: &Arc<Self>, request: Request<ClientBody>) -> ResponseFuture {
         let (account, is_grpc) = (request.body().account.clone(), is_grpc(&request));
         let (protocol, route) = self.find(request.uri().path());
@@ -211,7 +214,8 @@ impl Router {
         Box::pin(ready(Ok(drain_request(answer, request.into_body()))))
     }
 
-    /// An error in its protocol's format. Other clients would take gRPC's, whose HTTP status is 200, for a success.
+    /// An error in its protocol's format. Other clients would take gRPC's, whose HTTP status is 200, for a
+    /// success.
     fn error_response(&self, path: &str, is_grpc: bool, error: ApiError) -> Response<Body> {
         match self.find(path).0 {
             _ if is_grpc => Status::from(error).into_http(),

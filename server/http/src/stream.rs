@@ -101,7 +101,8 @@ impl ClientStream {
         ClientStream { first: bytes.freeze(), ..self }
     }
 
-    /// Reads ahead until an HTTP/2 client has started a request; false if it disconnects or sends too much else.
+    /// Reads ahead until an HTTP/2 client has started a request; false if it disconnects or sends too much
+    /// else.
     pub(super) async fn read_until_request(&mut self) -> bool {
         let mut opening = BytesMut::from(&self.first[..]);
         while !frames::has_request(&opening) {
@@ -115,21 +116,22 @@ impl ClientStream {
         true
     }
 
-    /// Ready when everything was read and the client will send no more. Consumes nothing, and registers no waker while there is
-    /// unread data.
+    /// Ready when everything was read and the client will send no more. Consumes nothing, and registers no
+    /// waker while there is unread data.
     pub(super) fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.first.is_empty() { self.socket.poll_eof(context) } else { Poll::Pending }
     }
 
-    /// The socket's pending error. After end of file, this is the only sign that the client has reset the connection.
+    /// The socket's pending error. After end of file, this is the only sign that the client has reset the
+    /// connection.
     pub(super) fn take_error(&self) -> Option<io::Error> {
         self.socket.socket().take_error().unwrap_or_else(Some)
     }
 
     /// Detaches the stream from the current runtime. The future attaches it to the one that polls it.
     pub(super) fn move_to_runtime(self) -> BoxFuture<'static, io::Result<ClientStream>> {
-        // The TCP socket cannot be extracted from a TLS stream. It stays registered with the original runtime,
-        // which wakes the reader.
+        // The TCP socket cannot be extracted from a TLS stream. It stays registered with the original
+        // runtime, which wakes the reader.
         let Socket::Plain(socket) = self.socket else { return Box::pin(ready(Ok(self))) };
         let (first, socket, accounts) = (self.first, socket.into_std(), self.accounts);
         Box::pin(async {
@@ -155,7 +157,8 @@ impl AsyncRead for ClientStream {
             return Poll::Ready(Ok(()));
         }
         match Pin::new(&mut self.socket).poll_read(context, buffer) {
-            // A TLS client may half-close without close_notify. HTTP's own framing detects a truncated request.
+            // A TLS client may half-close without close_notify. HTTP's own framing detects a truncated
+            // request.
             Poll::Ready(Err(e)) if e.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read @ (Poll::Ready(_) | Poll::Pending) => read,
         }

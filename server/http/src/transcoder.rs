@@ -35,8 +35,8 @@ pub struct Options {
     pub ignores_unknown_fields: bool,
     /// A response includes the fields that are 0, false or empty.
     pub writes_defaults: bool,
-    /// The ends of the full names of fields that a request must not omit, or give as an empty message, each with the error's
-    /// text. A member of a `oneof` is never required.
+    /// The ends of the full names of fields that a request must not omit, or give as an empty message, each
+    /// with the error's text. A member of a `oneof` is never required.
     pub required_fields: &'static [(&'static str, &'static str)],
     /// The full names of fields of bytes that may also be given as a UUID.
     pub uuid_fields: &'static [&'static str],

@@ -61,7 +61,8 @@ pub struct Responder {
     pub parent: Option<TraceParent>,
     /// The client's timeout.
     pub timeout: Option<Duration>,
-    /// Translates the status of [`Responder::refuse`], for a protocol whose clients cannot read kvnode's outcome.
+    /// Translates the status of [`Responder::refuse`], for a protocol whose clients cannot read kvnode's
+    /// outcome.
     pub translate_refusal: fn(Status) -> Status,
 }
 
@@ -108,7 +109,8 @@ impl Responder {
         core.submit(&account, request, parent, timeout, Box::new(done));
     }
 
-    /// Reserves `value_bytes`, and sends a framed message that `encode` builds on another thread. It may resize the grant.
+    /// Reserves `value_bytes`, and sends a framed message that `encode` builds on another thread. It may
+    /// resize the grant.
     pub fn encode_and_send(
         mut self,
         value_bytes: usize,
@@ -195,7 +197,8 @@ impl Responder {
         self.send_status(status);
     }
 
-    /// Awaits `work` off the connection's thread, and passes its result to `answer`, unless the client cancels the call.
+    /// Awaits `work` off the connection's thread, and passes its result to `answer`, unless the client
+    /// cancels the call.
     pub fn answer_after<T>(
         mut self,
         work: impl Future<Output = T> + Send + 'static,
@@ -213,7 +216,8 @@ impl Responder {
         });
     }
 
-    /// Runs the handler of a call on this thread, until it has much to convert. It must start no task, and end by itself.
+    /// Runs the handler of a call on this thread, until it has much to convert. It must start no task, and
+    /// end by itself.
     pub fn run_here<T: Message>(self, handler: impl Future<Output = Result<T, Status>> + Send + 'static) {
         let account = self.account.clone();
         account.set_deadline(self.timeout.unwrap_or_default());

@@ -17,7 +17,8 @@ const MARGIN_BYTES_MAX: usize = 32 << 20;
 const TRIM_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a thread returns free memory in any case.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
-/// A trim takes longer in a larger heap. So a thread pauses for a nanosecond for so many resident bytes: around large blocks, and otherwise.
+/// A trim takes longer in a larger heap. So a thread pauses for a nanosecond for so many resident bytes:
+/// around large blocks, and otherwise.
 const BYTES_PER_PAUSE_NS: [u64; 2] = [1024, 64];
 
 /// It is 0 unless the process is one node.
@@ -30,7 +31,8 @@ thread_local! {
     static NEXT_TRIM: Cell<[Option<Instant>; 2]> = const { Cell::new([None; 2]) };
     /// The time before which the process cannot grow to [`TRIM_ABOVE_BYTES`].
     static SAFE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// A new thread waits for a whole interval. Otherwise each short-lived one would return memory that the next needs again.
+    /// A new thread waits for a whole interval. Otherwise each short-lived one would return memory that the
+    /// next needs again.
     static NEXT_RELEASE: Cell<Instant> = Cell::new(Instant::now() + RELEASE_INTERVAL);
 }
 
@@ -72,8 +74,8 @@ pub(crate) fn trim_soon() {
     trim_before(0);
 }
 
-/// Like [`trim`], before large blocks of up to `expected_bytes` are allocated. They rarely fit into the gaps of freed ones, so the
-/// process counts as that much larger.
+/// Like [`trim`], before large blocks of up to `expected_bytes` are allocated. They rarely fit into the gaps
+/// of freed ones, so the process counts as that much larger.
 pub(crate) fn trim_before(expected_bytes: usize) {
     trim_after(NEXT_TRIM.get()[0], ring::to_u64(expected_bytes));
 }

@@ -41,10 +41,12 @@ use slots::SlotPools;
 use std::sync::OnceLock;
 use tokio::sync::Notify;
 
-/// The buffers and the task of a connection. The first few are not counted, so that the reserve holds the largest request.
+/// The buffers and the task of a connection. The first few are not counted, so that the reserve holds the
+/// largest request.
 const CONNECTION_BYTES: usize = 40 << 10;
 const FREE_CONNECTIONS: usize = 64;
-/// A holder of at most this much may overdraw the budget, so that a quiet user is served beside any number of noisy ones.
+/// A holder of at most this much may overdraw the budget, so that a quiet user is served beside any number of
+/// noisy ones.
 const SMALL_HOLDER_BYTES: usize = 256 << 10;
 /// The overdraft of all of them is this fraction of the limit, up to [`OVERDRAFT_BYTES_MAX`].
 const OVERDRAFT_DIVISOR: usize = 64;
@@ -58,7 +60,8 @@ const BACKUPS_ROOM_DIVISOR: usize = 6;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
 pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
-/// The margin is at most this multiple of the other calls' messages. So concurrent calls get at least a quarter of the capacity.
+/// The margin is at most this multiple of the other calls' messages. So concurrent calls get at least a
+/// quarter of the capacity.
 const PROGRAM_BYTES_PER_BYTE: usize = 3;
 
 /// What the limits of all classes derive from.
@@ -66,7 +69,8 @@ const PROGRAM_BYTES_PER_BYTE: usize = 3;
 pub struct Limits {
     /// The limit for stored data and grants together.
     pub memory_bytes: usize,
-    /// Whether that limit is a share of memory that other processes may use too, so that it gives way to them.
+    /// Whether that limit is a share of memory that other processes may use too, so that it gives way to
+    /// them.
     pub is_memory_shared: bool,
     /// Whether the node takes scheduled backups, so that data has to leave room for their buffers.
     pub saves_backups: bool,
@@ -85,14 +89,15 @@ impl Limits {
         operation_deadline: Duration::from_secs(5),
     };
 
-    /// Bytes that data may not use: a quarter of the limit, but no more than three of the largest requests. On a small node up to a
-    /// third, so that any value that it could accept can be read.
+    /// Bytes that data may not use: a quarter of the limit, but no more than three of the largest requests.
+    /// On a small node up to a third, so that any value that it could accept can be read.
     pub fn reserve_bytes(&self) -> usize {
         let Limits { memory_bytes, message_bytes_max, .. } = *self;
         message_bytes_max.min(memory_bytes / 3).max((memory_bytes / 4).min(3 * message_bytes_max))
     }
 
-    /// Further bytes that data may not use, because the share of backups in the reserve does not hold their buffers.
+    /// Further bytes that data may not use, because the share of backups in the reserve does not hold their
+    /// buffers.
     fn backups_room_bytes(&self) -> usize {
         if !self.saves_backups {
             return 0;
@@ -107,7 +112,8 @@ impl Limits {
     }
 }
 
-/// How much of its deadline an operation may spend in this node's queues. With less left, a healthy ring would seem to have no quorum.
+/// How much of its deadline an operation may spend in this node's queues. With less left, a healthy ring
+/// would seem to have no quorum.
 pub(crate) fn wait_max(operation_deadline: Duration) -> Duration {
     operation_deadline / 2
 }
@@ -118,7 +124,8 @@ enum Holder {
     Connection(usize, Class),
     /// A tenant's watchers, which share their events across connections.
     Watchers(Tenant),
-    /// The events and the responses of a tenant's watches. They do not count as its calls, so that they leave it room to write.
+    /// The events and the responses of a tenant's watches. They do not count as its calls, so that they leave
+    /// it room to write.
     Watches(Tenant),
     Tenant(Tenant),
     User(u64),
@@ -130,7 +137,8 @@ type Holders = [Option<Holder>; 3];
 type Holdings = FxHashMap<Holder, usize>;
 
 impl Holder {
-    /// The most that it may hold, if it has `own` bytes and the others leave `left`. One that holds little gets the largest message.
+    /// The most that it may hold, if it has `own` bytes and the others leave `left`. One that holds little
+    /// gets the largest message.
     fn share(self, own: usize, left: usize, reserve_bytes: usize) -> usize {
         let share = match self {
             Holder::Connection(..) if own == 0 => left,
@@ -162,7 +170,8 @@ enum Claim {
     Shared,
     /// The same for a reply of the core, of which a batch has many at once.
     Reply,
-    /// As a part of one response, for which the call has `held_bytes` already. That is one message, so it may exceed the shares.
+    /// As a part of one response, for which the call has `held_bytes` already. That is one message, so it may
+    /// exceed the shares.
     Response { held_bytes: usize, is_text: bool },
     /// Whether they fit or not.
     Forced,
@@ -244,14 +253,16 @@ impl Budget {
         ExternalMemory {
             reserve_bytes: self.limits().reserve_bytes() + self.limits().backups_room_bytes(),
             withheld_bytes: self.withheld_bytes(),
-            // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
+            // A third of a request's grant is the value that it writes. Writes would otherwise wait for their
+            // own memory.
             granted_bytes: self.held().saturating_sub(self.held_by(Class::Requests) / 3),
             margin_bytes: self.margin_beside(self.held_by(Class::Responses)),
             history_bytes_max: self.shortage.lock().history_bytes_max(),
         }
     }
 
-    /// Sets by how much a process whose calls took all free memory would exceed its tolerated size, according to a measurement.
+    /// Sets by how much a process whose calls took all free memory would exceed its tolerated size, according
+    /// to a measurement.
     pub(crate) fn set_excess_bytes(&self, bytes: usize) {
         self.excess_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -275,7 +286,8 @@ impl Budget {
         self.classes[class.index()].load(Ordering::Relaxed)
     }
 
-    /// The bytes of all grants. On a small node, the buffers of backups could fill the reserve, so their rest counts as the program's.
+    /// The bytes of all grants. On a small node, the buffers of backups could fill the reserve, so their rest
+    /// counts as the program's.
     pub fn held(&self) -> usize {
         let counted = |class| {
             let bytes = self.held_by(class);
@@ -331,8 +343,9 @@ impl Budget {
         bytes - self.connection_bytes().saturating_sub(FREE_CONNECTIONS * CONNECTION_BYTES).min(bytes / 2)
     }
 
-    /// The capacity for a call that holds `call_bytes`. Concurrent messages leave room for the program's own memory. So that memory
-    /// reduces concurrency, but neither the memory for data nor the size of a binary message that is alone.
+    /// The capacity for a call that holds `call_bytes`. Concurrent messages leave room for the program's own
+    /// memory. So that memory reduces concurrency, but neither the memory for data nor the size of a binary
+    /// message that is alone.
     fn capacity_for(&self, class: Class, call_bytes: usize) -> usize {
         let (capacity, messages) = (self.capacity(), [Class::Requests, Class::Responses]);
         if !messages.contains(&class) {
@@ -343,7 +356,8 @@ impl Budget {
         capacity.saturating_sub(self.margin_beside(others_bytes))
     }
 
-    /// The free memory that a message or a large transaction leaves to the program, if other messages have `others_bytes`.
+    /// The free memory that a message or a large transaction leaves to the program, if other messages have
+    /// `others_bytes`.
     fn margin_beside(&self, others_bytes: usize) -> usize {
         if others_bytes == 0 {
             return 0;
@@ -353,15 +367,17 @@ impl Budget {
         margin_bytes.min(others_bytes.saturating_mul(PROGRAM_BYTES_PER_BYTE))
     }
 
-    /// The part of `free_bytes` that is left to the program's own memory, unless that was measured to be larger.
+    /// The part of `free_bytes` that is left to the program's own memory, unless that was measured to be
+    /// larger.
     fn usual_margin_bytes(&self, free_bytes: usize) -> usize {
         PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR).min(free_bytes / 2)
     }
 
     /// The part of `free_bytes` that a JSON response may use. It leaves the margin even if it is alone.
     ///
-    /// However large the process is, the response gets half for its *main part*, which exceeds all before it and may be a single value.
-    /// Further parts, such as the other values of a batch, get only a quarter, because a client can ask for those in another call.
+    /// However large the process is, the response gets half for its *main part*, which exceeds all before it
+    /// and may be a single value. Further parts, such as the other values of a batch, get only a quarter,
+    /// because a client can ask for those in another call.
     fn text_bytes_max(&self, free_bytes: usize, is_main_part: bool) -> usize {
         let guaranteed_bytes = if is_main_part { free_bytes / 2 } else { free_bytes / 4 };
         let excess_bytes = self.excess_bytes.load(Ordering::Relaxed).min(free_bytes - guaranteed_bytes);
@@ -402,7 +418,8 @@ impl Budget {
             let share =
                 holder.share(own(holder).saturating_sub(message_bytes), left, self.limits().reserve_bytes());
             if is_text && matches!(holder, Holder::Connection(..)) {
-                // The transaction that has read the values, which are half of the bytes, may not have ended yet.
+                // The transaction that has read the values, which are half of the bytes, may not have ended
+                // yet.
                 let left = left.saturating_add(self.core.lock().transaction_bytes.min(bytes / 2));
                 share.min(self.text_bytes_max(left, bytes > message_bytes))
             } else {
@@ -413,7 +430,8 @@ impl Budget {
         shares.find(|(holder, share)| own(*holder).saturating_add(bytes) > *share)
     }
 
-    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
+    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those
+    /// that are overdrawn.
     fn take(&self, demand: Demand) -> Result<usize, Refusal> {
         let Demand { holders, class, bytes, claim, .. } = demand;
         let all = &mut *self.holders.lock();

@@ -5,7 +5,8 @@ use crate::defragmenter::MEDIUM_BLOCK_BYTES_MAX;
 use bytes::BytesMut;
 
 /// Resets an empty buffer to the start of its allocation. Otherwise its cursor keeps advancing through the
-/// whole allocation, and every access misses the CPU cache. Near the memory limit, a large allocation is freed instead.
+/// whole allocation, and every access misses the CPU cache. Near the memory limit, a large allocation is
+/// freed instead.
 #[inline]
 pub fn rewind(buffer: &mut BytesMut) {
     rewind_if(buffer, allocator::is_near_limit);

@@ -208,7 +208,8 @@ impl EventLoop {
                             .core
                             .prefetch(&messages.as_slice()[..messages.len().min(PREFETCHED_MESSAGES_MAX)]);
                     }
-                    // It is examined in place. A message that is borrowed after a move would be copied once more.
+                    // It is examined in place. A message that is borrowed after a move would be copied once
+                    // more.
                     let next = &messages.as_slice()[0];
                     self.0.peers.traffic().received(MessageKind::of(next));
                     let is_accepted = state.core.accepts(ring, next);
@@ -288,7 +289,8 @@ impl EventLoop {
         self.schedule_iteration();
     }
 
-    /// Starts the waiting operations whose turn it is, within the iteration's budget. Returns whether it did anything.
+    /// Starts the waiting operations whose turn it is, within the iteration's budget. Returns whether it did
+    /// anything.
     fn start_waiting(&self) -> bool {
         let state = &mut *self.0.state.borrow_mut();
         if state.fair_queue.next_timeout().is_none() {
@@ -359,8 +361,9 @@ impl EventLoop {
         .await
     }
 
-    /// Runs one or more iterations. With several clients, more input has usually arrived by the end of one, so
-    /// the sockets are polled again without blocking, and each peer gets the combined output in one packet.
+    /// Runs one or more iterations. With several clients, more input has usually arrived by the end of one,
+    /// so the sockets are polled again without blocking, and each peer gets the combined output in one
+    /// packet.
     async fn run_batch(&self) {
         let inner = &*self.0;
         let (began, is_busy) = (self.now(), BATCHING_OPERATIONS.contains(&inner.state.borrow().operations));
@@ -536,7 +539,8 @@ impl LoopState {
     fn start_write(&mut self) {
         let Some(wal) = &mut self.wal else { return };
         if let Some(mut batch) = self.core.poll_write() {
-            // The core's wall clock misses the corrections since the start, and the next start compares with this one.
+            // The core's wall clock misses the corrections since the start, and the next start compares with
+            // this one.
             batch.set_time(platform::unix_ms());
             self.wal_grant.force(storage::codec::held_bytes(&batch.records));
             wal.send(batch);

@@ -15,7 +15,8 @@ use telemetry::traces::TraceParent;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Cloneable access to the node's event loop with the permissions of one caller, and on the account of one call.
+/// Cloneable access to the node's event loop with the permissions of one caller, and on the account of one
+/// call.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     calls: mpsc::Sender<QueuedRequest>,
@@ -45,7 +46,8 @@ type ChargedReply = Result<(Reply, Grant), Diagnostic>;
 pub struct ReplySender(oneshot::Sender<ChargedReply>, Grant);
 
 impl ReplySender {
-    /// Charges a large reply until the caller takes it. A read that does not fit is refused, but a write's result is never dropped.
+    /// Charges a large reply until the caller takes it. A read that does not fit is refused, but a write's
+    /// result is never dropped.
     pub fn send(self, reply: Reply) {
         let (ReplySender(sender, mut grant), bytes) = (self, offload::reply_bytes(&reply));
         let is_write = matches!(

@@ -4,7 +4,8 @@
 //! node. The scan looks only at brackets, commas, colons and quotation marks, and builds nothing. It does not
 //! validate: a parser stops at the first error, and up to there both see the same structure.
 
-/// The deepest nesting of arrays and objects that any parser of requests accepts: the deepest value, and an envelope around it.
+/// The deepest nesting of arrays and objects that any parser of requests accepts: the deepest value, and an
+/// envelope around it.
 pub const DEPTH_MAX: usize = 128 + 8;
 /// Shorter texts need no scan: they parse to a few hundred kilobytes at most.
 pub const SCANNED_BYTES_MIN: usize = 1 << 10;
@@ -40,7 +41,8 @@ pub fn measure(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) -> (usize, 
     (tree_bytes, longest)
 }
 
-/// Estimates the memory for the trees of `text`, without the contents of strings. `on_array` sees each array that is not empty.
+/// Estimates the memory for the trees of `text`, without the contents of strings. `on_array` sees each array
+/// that is not empty.
 pub fn tree_bytes<'a>(text: &'a [u8], mut on_array: impl FnMut(Array<'a>)) -> usize {
     let mut open: Vec<Array<'a>> = Vec::new();
     let (mut bytes, mut at) = (0usize, 0);

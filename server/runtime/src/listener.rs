@@ -15,11 +15,13 @@ pub async fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     if addr.ip() == Ipv6Addr::UNSPECIFIED && listener.as_ref().is_err_and(is_family_unknown) {
         listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await;
     }
-    // Use the largest backlog that the system allows. When the default 128 overflows, clients stall for seconds.
+    // Use the largest backlog that the system allows. When the default 128 overflows, clients stall for
+    // seconds.
     listener.and_then(|l| socket2::SockRef::from(&l).listen(i32::MAX).map(|()| l))
 }
 
-/// Accepts the next connection. Neither an aborted connection nor a lack of file descriptors stops a listener.
+/// Accepts the next connection. Neither an aborted connection nor a lack of file descriptors stops a
+/// listener.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
@@ -30,7 +32,8 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// Accepts the next connection that `sources` admits, and closes the others. It is for protocols that cannot say why.
+/// Accepts the next connection that `sources` admits, and closes the others. It is for protocols that cannot
+/// say why.
 pub async fn accept_from(listener: &TcpListener, sources: &Sources) -> (TcpStream, SocketAddr) {
     loop {
         let (stream, from) = accept(listener).await;

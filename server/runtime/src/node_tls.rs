@@ -76,7 +76,8 @@ pub struct NodeTls {
     warned_at: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
-/// Tells a connection about the rotations of the secret. It is created before the handshake, so that it misses none.
+/// Tells a connection about the rotations of the secret. It is created before the handshake, so that it
+/// misses none.
 #[derive(Debug)]
 pub struct RotationWatch(Option<(Arc<NodeTls>, watch::Receiver<()>)>);
 
@@ -94,14 +95,16 @@ impl RotationWatch {
         Arc::clone(tls)
     }
 
-    /// Ends when a rotation leaves the other side's certificate untrusted. It is `None` if that cannot happen.
+    /// Ends when a rotation leaves the other side's certificate untrusted. It is `None` if that cannot
+    /// happen.
     pub fn distrusted(mut self, stream: &MaybeTlsStream) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let chain = self.0.as_ref().and_then(|_| stream.peer_chain())?;
         Some(Box::pin(async move {
             loop {
                 let tls = self.next().await;
                 let (configs, chain) = (tls.current(), chain.clone());
-                // The issuer's name would prove nothing: the retired key can sign an intermediate CA of any name.
+                // The issuer's name would prove nothing: the retired key can sign an intermediate CA of any
+                // name.
                 if !tls.offload(async move { configs.credentials.trusts(&chain) }).await.unwrap_or(false) {
                     return;
                 }
@@ -111,7 +114,8 @@ impl RotationWatch {
 }
 
 impl NodeTls {
-    /// Loads or issues the certificates. The calling runtime will run the handshakes and renew the certificates.
+    /// Loads or issues the certificates. The calling runtime will run the handshakes and renew the
+    /// certificates.
     pub fn load(
         security: TlsSettings,
         secrets: Option<Arc<LoadedSecrets>>,
@@ -159,7 +163,8 @@ impl NodeTls {
         self.current().issued.as_ref().map(|issued| issued.from.ids()).unwrap_or_default()
     }
 
-    /// Which certificates are not in force as they are on disk, or need a renewal that [`NodeTls::expiry`] does not show.
+    /// Which certificates are not in force as they are on disk, or need a renewal that [`NodeTls::expiry`]
+    /// does not show.
     pub fn problems(&self) -> Vec<String> {
         self.problems.lock().clone()
     }
@@ -248,7 +253,8 @@ impl NodeTls {
         self.connect_as(true, addr, socket).await
     }
 
-    /// Like [`NodeTls::connect`]. A node that is in no ring says so, because its failure must not make the other side unready.
+    /// Like [`NodeTls::connect`]. A node that is in no ring says so, because its failure must not make the
+    /// other side unready.
     pub(crate) async fn connect_as(
         &self,
         is_member: bool,

@@ -31,11 +31,12 @@ pub const LARGE_BYTES: usize = 256 << 10;
 pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 /// A blocking thread ends once it has been idle for this long.
 ///
-/// Other threads free what it has converted. mimalloc leaves those blocks to the thread that allocated them, so they stay resident,
-/// outside the budget, until that thread runs again or ends.
+/// Other threads free what it has converted. mimalloc leaves those blocks to the thread that allocated them,
+/// so they stay resident, outside the budget, until that thread runs again or ends.
 pub const THREAD_IDLE_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start more.
+/// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start
+/// more.
 static CLIENT_THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut pool = Builder::new_current_thread();
     pool.max_blocking_threads(Work::Conversion.slots_max()).thread_keep_alive(THREAD_IDLE_TIME_MAX);
@@ -56,7 +57,8 @@ thread_local! {
     static COST: Cell<Cost> = const { Cell::new(Cost { bytes: 0, bytes_max: usize::MAX, is_offloaded: false }) };
 }
 
-/// Whether the call is too large for the current thread. Any of its sub-futures may have pushed it over the threshold.
+/// Whether the call is too large for the current thread. Any of its sub-futures may have pushed it over the
+/// threshold.
 pub fn needs_offload() -> bool {
     COST.get().bytes > COST.get().bytes_max
 }
@@ -219,7 +221,8 @@ impl Wake for Wakeup {
     }
 }
 
-/// Runs a call on the current thread until it has more than `inline_bytes_max` to convert, and then on blocking threads.
+/// Runs a call on the current thread until it has more than `inline_bytes_max` to convert, and then on
+/// blocking threads.
 pub async fn run_call<T: Send + 'static>(
     account: Account,
     runtime: Handle,

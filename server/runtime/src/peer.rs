@@ -81,7 +81,8 @@ pub enum PeerInput {
         /// The size of their frames, without compression.
         frame_bytes: usize,
     },
-    /// A handshake with this node has negotiated this protocol version. It precedes the messages of that connection.
+    /// A handshake with this node has negotiated this protocol version. It precedes the messages of that
+    /// connection.
     Protocol(NodeRef, u32),
     /// A large message from this node is arriving, so it is alive.
     Activity(NodeRef),
@@ -125,7 +126,8 @@ pub struct PeerOptions {
     pub unreachable_after: Duration,
     /// A connection over which nothing was sent for this long is closed.
     pub idle_after: Duration,
-    /// A connection whose data stays unacknowledged for this long, plus some round trips, is closed (`TCP_USER_TIMEOUT`).
+    /// A connection whose data stays unacknowledged for this long, plus some round trips, is closed
+    /// (`TCP_USER_TIMEOUT`).
     pub unacknowledged_max: Duration,
     /// Incoming connections open at once.
     pub connections_max: usize,

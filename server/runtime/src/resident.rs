@@ -20,7 +20,8 @@ use platform::IS_DEBUG_BUILD;
 use ring::{Time, to_u64};
 use tracing::{debug, info};
 
-/// The process may exceed the limit by this much. The rest of [`PROGRAM_BYTES`] is for the writes that are under way by then.
+/// The process may exceed the limit by this much. The rest of [`PROGRAM_BYTES`] is for the writes that are
+/// under way by then.
 const TOLERATED_BYTES: usize = PROGRAM_BYTES / 4 * 3 + DEBUG_CODE_BYTES;
 /// The code of a debug build takes this much more.
 const DEBUG_CODE_BYTES: usize = if IS_DEBUG_BUILD { 56 << 20 } else { 0 };
@@ -29,7 +30,8 @@ const READING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const READING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The spare memory of a machine is read often enough for so many nodes that grow at once.
 const SHARING_NODES: usize = 4;
-/// Growth by less than this fraction of the limit, or less than [`STEP_BYTES_MIN`], is worth neither a pass nor another pause.
+/// Growth by less than this fraction of the limit, or less than [`STEP_BYTES_MIN`], is worth neither a pass
+/// nor another pause.
 const STEP_DIVISOR: usize = 64;
 const STEP_BYTES_MIN: usize = 8 << 20;
 /// The next pass waits for this multiple of the time that one has taken, and at least for [`REST_MIN`].
@@ -37,9 +39,11 @@ const REST_FACTOR: u32 = 2;
 const REST_MIN: Duration = Duration::from_millis(50);
 /// A pause lasts for at most this fraction of an operation's deadline.
 const PAUSE_DIVISOR: u32 = 5;
-/// The least time between two pauses. It is longer than a gateway's backoff, so each write that has waited gets its turn.
+/// The least time between two pauses. It is longer than a gateway's backoff, so each write that has waited
+/// gets its turn.
 const PAUSE_GAP: Duration = Duration::from_millis(200);
-/// A raised ceiling follows a process that shrinks after this long, so that one whose size swings is not paused at each swing.
+/// A raised ceiling follows a process that shrinks after this long, so that one whose size swings is not
+/// paused at each swing.
 const CEILING_KEPT_FOR: Duration = Duration::from_secs(10);
 /// A smaller excess replaces a larger one after this long.
 const EXCESS_KEPT_FOR: Duration = Duration::from_secs(1);
@@ -92,14 +96,16 @@ impl Reading {
         (self.limit_bytes / STEP_DIVISOR).max(STEP_BYTES_MIN)
     }
 
-    /// Whether the memory that a pass may return exceeds the room that is left. So a node far from its limit is left alone.
+    /// Whether the memory that a pass may return exceeds the room that is left. So a node far from its limit
+    /// is left alone.
     fn is_worth_a_pass(self, residue_bytes: usize) -> bool {
         let gain_bytes = self.uncounted_bytes().saturating_sub(residue_bytes.max(TOLERATED_BYTES));
         gain_bytes > self.room_bytes().max(self.step_bytes())
     }
 }
 
-/// Decides when growth pauses. If a pause does not help, the process may grow by another step before the next.
+/// Decides when growth pauses. If a pause does not help, the process may grow by another step before the
+/// next.
 #[derive(Debug, Default)]
 struct Pauses {
     /// The size at which the next pause begins, if that is above the limit.
@@ -110,7 +116,8 @@ struct Pauses {
 }
 
 impl Pauses {
-    /// Returns whether growth is paused. A pause awaits the end of a pass, because that is when most pages become free.
+    /// Returns whether growth is paused. A pause awaits the end of a pass, because that is when most pages
+    /// become free.
     fn update(&mut self, now: Time, reading: Reading, has_pass: bool, pause_max: Duration) -> bool {
         let next_ceiling_bytes = reading.resident_bytes + reading.step_bytes();
         if now.since(self.ceiling_set_at) >= CEILING_KEPT_FOR {
@@ -136,7 +143,8 @@ impl Pauses {
 
 /// The highest [`Reading::excess_bytes`] of late.
 ///
-/// Grants come before their allocations, so a reading understates the excess just when a burst of large calls is being admitted.
+/// Grants come before their allocations, so a reading understates the excess just when a burst of large calls
+/// is being admitted.
 #[derive(Debug, Default)]
 struct RecentExcess {
     bytes: usize,
@@ -180,7 +188,8 @@ impl ResidentWatch {
         self.pass.is_some()
     }
 
-    /// Whether it is time to free the room that queues have kept from a burst. A node far from its limit keeps it for the next.
+    /// Whether it is time to free the room that queues have kept from a burst. A node far from its limit
+    /// keeps it for the next.
     #[inline]
     pub(crate) fn take_turn_to_shrink(&mut self, now: Time) -> bool {
         let is_due = allocator::is_near_limit() && now >= self.next_shrink_at;
@@ -197,7 +206,8 @@ impl ResidentWatch {
         allocator::trim();
         let Some(reading) = Reading::take(core, budget) else { return };
         allocator::set_near_limit(reading.is_near_limit());
-        // Only live data is sure to be resident. Log entries share their values with it, and grants come before their allocations.
+        // Only live data is sure to be resident. Log entries share their values with it, and grants come
+        // before their allocations.
         self.residue_bytes =
             self.residue_bytes.min(reading.resident_bytes.saturating_sub(reading.live_bytes));
 

@@ -98,8 +98,8 @@ impl ShutdownState {
     }
 }
 
-/// The signal numbers among `numbers` that this process may handle: those that its parent did not set to be ignored, and
-/// always SIGINT and SIGTERM.
+/// The signal numbers among `numbers` that this process may handle: those that its parent did not set to be
+/// ignored, and always SIGINT and SIGTERM.
 pub fn not_ignored(numbers: impl IntoIterator<Item = i32>) -> Vec<i32> {
     let mut numbers: Vec<i32> = numbers.into_iter().collect();
     let ignored = platform::ignored_signals(&numbers);

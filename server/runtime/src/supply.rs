@@ -20,10 +20,12 @@ use platform::types::MemoryPool;
 use ring::to_u64;
 use tracing::{info, warn};
 
-/// The *floor* is the part of a pool that data leaves free, for calls, for writes under way and for the other processes.
+/// The *floor* is the part of a pool that data leaves free, for calls, for writes under way and for the other
+/// processes.
 const FLOOR_DIVISOR: usize = 8;
 const FLOOR_BYTES_MAX: usize = 512 << 20;
-/// Gaps in the heap count as free up to this fraction of the floor, which has to hold them if they cannot be reused.
+/// Gaps in the heap count as free up to this fraction of the floor, which has to hold them if they cannot be
+/// reused.
 const GAPS_DIVISOR: usize = 8;
 const DATA_BYTES_MIN: usize = 16 << 20;
 
@@ -58,7 +60,8 @@ impl Supply {
         gap_bytes > self.spare_bytes().max(self.floor_bytes / GAPS_DIVISOR)
     }
 
-    /// What the data of a node may use, if the node counts `used_bytes` and has freed `gap_bytes` that are still resident.
+    /// What the data of a node may use, if the node counts `used_bytes` and has freed `gap_bytes` that are
+    /// still resident.
     pub(crate) fn data_bytes_max(self, used_bytes: usize, gap_bytes: usize) -> usize {
         if self.spare_bytes() > used_bytes.max(DATA_BYTES_MIN) {
             return usize::MAX;
@@ -77,7 +80,8 @@ pub(crate) struct SupplyWatch {
 }
 
 impl SupplyWatch {
-    /// The present supply, or the previous one if it cannot be read, as when the process has no file descriptor left.
+    /// The present supply, or the previous one if it cannot be read, as when the process has no file
+    /// descriptor left.
     pub(crate) fn read(&mut self) -> Option<Supply> {
         if let Some(pools) = self.pools.get_or_insert_with(MemoryPools::find).read() {
             self.latest = Supply::tightest(pools);

@@ -34,7 +34,8 @@ pub fn spawn_local(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     tokio::task::spawn_local(task)
 }
 
-/// Starts a thread that runs the future which `prepare` returns in its runtime. Waits until that has succeeded.
+/// Starts a thread that runs the future which `prepare` returns in its runtime. Waits until that has
+/// succeeded.
 pub(crate) fn spawn_thread<F: Future>(
     name: String,
     prepare: impl FnOnce() -> io::Result<F> + Send + 'static,

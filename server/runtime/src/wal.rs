@@ -33,7 +33,8 @@ use telemetry::disk::DiskStats;
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
-/// How often the free space is read while batches are written, and how often a batch that found none is retried.
+/// How often the free space is read while batches are written, and how often a batch that found none is
+/// retried.
 const SPACE_INTERVAL_BUSY: Duration = Duration::from_millis(50);
 /// How often it is read on an idle node. Other programs may use or free space.
 const SPACE_INTERVAL_IDLE: Duration = Duration::from_secs(1);
@@ -71,7 +72,8 @@ enum WalJob {
 #[derive(Debug)]
 pub struct WalPort {
     pub(crate) sender: BatchSender,
-    /// Bounded by the protocol: one batch and one pass of the scrubber are in flight, and a space check reports at most two changes.
+    /// Bounded by the protocol: one batch and one pass of the scrubber are in flight, and a space check
+    /// reports at most two changes.
     pub(crate) inputs: mpsc::UnboundedReceiver<WalInput>,
 }
 
@@ -112,7 +114,8 @@ pub struct WalThreads {
 }
 
 impl WalThreads {
-    /// Waits for a write or sync to fail. Returns `None` once the threads have ended, which they do after the event loop.
+    /// Waits for a write or sync to fail. Returns `None` once the threads have ended, which they do after the
+    /// event loop.
     pub async fn ended(&mut self) -> Option<Error> {
         self.failures.recv().await
     }
@@ -264,7 +267,8 @@ impl Writer {
         }
     }
 
-    /// Makes a batch durable. Without space for it, this waits until there is some, and the node does not vote meanwhile.
+    /// Makes a batch durable. Without space for it, this waits until there is some, and the node does not
+    /// vote meanwhile.
     fn append(&mut self, batch: &WriteBatch) -> Result<(), WriterFailure> {
         let began = Instant::now();
         let mut is_reported = false;

@@ -156,7 +156,8 @@ fn no_room(own: &NodeStatus, cause: String) -> Diagnostic {
     )
 }
 
-/// Why the core has given up an unfinished handover, if it has. While it goes on, other members may still take the replicas.
+/// Why the core has given up an unfinished handover, if it has. While it goes on, other members may still
+/// take the replicas.
 pub(crate) fn refused_handover(own: &NodeStatus) -> Option<Diagnostic> {
     if own.phase != Phase::Member {
         return None;
@@ -181,7 +182,8 @@ pub(crate) fn refused_handover(own: &NodeStatus) -> Option<Diagnostic> {
     ))
 }
 
-/// Why a handover to the `others` need not be tried: together they have less free memory than this node has data.
+/// Why a handover to the `others` need not be tried: together they have less free memory than this node has
+/// data.
 pub(crate) fn hopeless_handover(own: &NodeStatus, others: &[&MemberView]) -> Option<Diagnostic> {
     // In a smaller ring, each of them holds every partition already.
     if others.len() < usize::from(own.replication_factor) {

@@ -377,8 +377,8 @@ impl Collections {
         Ok(Watch::new(self.clone(), collection.clone(), cursor, span, include_previous))
     }
 
-    /// Returns this node's hub for a collection, and the current revision. The hub's listeners get every write
-    /// made after this returns.
+    /// Returns this node's hub for a collection, and the current revision. The hub's listeners get every
+    /// write made after this returns.
     pub async fn subscribe(&self, collection: &Key) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         let now = self.revision(collection).await?;
         // The hub serves all watchers, so it inherits neither this caller's permissions nor its limits.
@@ -386,7 +386,8 @@ impl Collections {
         Ok((self.hubs.get_or_start(&shared, collection, now), now))
     }
 
-    /// Like [`Collections::subscribe`], for a listener that passes on only the events in `span`. It needs no permission for others.
+    /// Like [`Collections::subscribe`], for a listener that passes on only the events in `span`. It needs no
+    /// permission for others.
     pub async fn subscribe_to(
         &self,
         collection: &Key,

@@ -24,7 +24,8 @@ pub fn commit_id(bits: u128) -> CommitId {
 }
 
 impl Api {
-    /// Records the id of a call's ticket, as a commit without keys. That succeeds for at most one sending, which may then run.
+    /// Records the id of a call's ticket, as a commit without keys. That succeeds for at most one sending,
+    /// which may then run.
     pub async fn use_ticket(&self, id: u128, point: CommitPoint) -> Result<(), ApiError> {
         let point = Some(CommitPoint { started_us: None, ..point });
         let once = Some(Box::new(OnceCommit { id: commit_id(id), point, collection: None }));

@@ -132,8 +132,8 @@ impl DocumentFilter {
         Ok(offload::convert_if_large(account, work_bytes, move || compiled.filter.matches(&value)).await)
     }
 
-    /// The events of a revision for a watcher that sees only the matches. The events must have their previous values.
-    /// That of a key that stops matching becomes a deletion.
+    /// The events of a revision for a watcher that sees only the matches. The events must have their previous
+    /// values. That of a key that stops matching becomes a deletion.
     pub async fn select(
         &self,
         account: &Account,

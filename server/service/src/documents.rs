@@ -30,7 +30,8 @@ impl Api {
         collection.as_bytes() == self.info().settings.consul_collection.as_bytes()
     }
 
-    /// Whether the node lays out the keys of a collection, so that they are not one for one those of its clients.
+    /// Whether the node lays out the keys of a collection, so that they are not one for one those of its
+    /// clients.
     pub(crate) fn holds_own_records(&self, collection: &Key) -> bool {
         self.is_consul_collection(collection) || collection.as_bytes() == REGISTRY.as_bytes()
     }

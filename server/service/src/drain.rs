@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How long the handover waits for clients to close their HTTP/2 connections.
 const GRACE: Duration = Duration::from_millis(500);
-/// How long a connection that opens during draining may be used. Its client has no other endpoint, or came through a load
-/// balancer that will soon pick another node.
+/// How long a connection that opens during draining may be used. Its client has no other endpoint, or came
+/// through a load balancer that will soon pick another node.
 const CONNECTION_AGE_MAX: Duration = Duration::from_millis(500);
 
 /// The draining state of the client ports. Clones share it.
@@ -61,8 +61,8 @@ impl Drain {
         leaving.await.unwrap_or(Err(HandleError::NotAnswered))
     }
 
-    /// Drains a process that is about to exit. This also ends watches and other long-lived streams, and keeps gRPC load
-    /// balancers from picking the node again.
+    /// Drains a process that is about to exit. This also ends watches and other long-lived streams, and keeps
+    /// gRPC load balancers from picking the node again.
     pub async fn before_exit(&self) {
         self.0.exiting.cancel();
         self.run().await;

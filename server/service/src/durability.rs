@@ -13,7 +13,8 @@ use telemetry::disk::DiskStats;
 
 /// Repaired damage stays a finding for this long, because the disk may be failing.
 const REPAIR_REPORTED_FOR: Duration = Duration::from_hours(1);
-/// More `set-aside-N` folders than this are a finding. A node never deletes one, since it may hold the only copy of a write.
+/// More `set-aside-N` folders than this are a finding. A node never deletes one, since it may hold the only
+/// copy of a write.
 const SET_ASIDE_FOLDERS_MAX: usize = 2;
 
 fn has_durable_members(s: &NodeStatus) -> bool {

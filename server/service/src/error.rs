@@ -217,7 +217,8 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
     report.with("key", key_text(key)).into()
 }
 
-/// The error for an operation on the key or collection `name`, which may be empty, whose partition has no quorum.
+/// The error for an operation on the key or collection `name`, which may be empty, whose partition has no
+/// quorum.
 fn no_quorum(kind: &str, name: &str, waited: Duration) -> Diagnostic {
     let subject = if name.is_empty() { String::new() } else { format!(" for {kind} \"{}\"", key_text(name)) };
     Diagnostic::new(
@@ -340,7 +341,8 @@ pub fn refusal_of(
     ApiError::with_conflicts(report, conflicts)
 }
 
-/// The error for a patch that is malformed, too large, or does not fit the document. With the patch, it names the path.
+/// The error for a patch that is malformed, too large, or does not fit the document. With the patch, it names
+/// the path.
 pub fn patch_error(error: PatchError, key: &str, patch: Option<&Patch>) -> Diagnostic {
     let reread = "read the document, and adapt the patch";
     let (code, fix) = match error.reason {
@@ -522,7 +524,8 @@ fn store_diagnostic(fault: StoreError) -> Diagnostic {
     }
 }
 
-/// Like [`collection_error`] for a transaction with these updates. One that was refused has the error of a plain key.
+/// Like [`collection_error`] for a transaction with these updates. One that was refused has the error of a
+/// plain key.
 pub fn edit_error(collection: &Key, updates: &[Update], source: CollectionError) -> ApiError {
     let CollectionError::Store(StoreError::Refused { update, refusal: reason, version }) = source else {
         return collection_error(collection, source);

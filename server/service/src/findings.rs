@@ -9,7 +9,8 @@ use errors::count_text;
 use messages::api::{Closure, Degradation, MemberView, NodeStatus, Phase};
 use runtime::peer::{PACKETS_FIX, PeerError};
 
-/// All findings, with the worst first. The caller supplies the one about quotas, because that can take a call to every member.
+/// All findings, with the worst first. The caller supplies the one about quotas, because that can take a call
+/// to every member.
 pub(crate) fn all(
     api: &Api,
     s: &NodeStatus,

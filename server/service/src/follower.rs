@@ -33,7 +33,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-/// How many reads that confirm the copy may overlap. In sequence, reads at a distant leader would let the copy age by twice their time.
+/// How many reads that confirm the copy may overlap. In sequence, reads at a distant leader would let the
+/// copy age by twice their time.
 const CONFIRMATIONS_MAX: usize = 3;
 /// The age at which the copy counts as stale. It is longer than an ordinary failover.
 pub const STALE_AFTER: Duration = Duration::from_secs(2);
@@ -83,7 +84,8 @@ impl Freshness {
 pub(crate) struct Follower<C> {
     collections: Collections,
     name: Key,
-    /// `None` until it is loaded, and while a copy from another history is replaced. It also notifies when the copy stops being stale.
+    /// `None` until it is loaded, and while a copy from another history is replaced. It also notifies when
+    /// the copy stops being stale.
     contents: watch::Sender<Option<Arc<C>>>,
     freshness: Mutex<Freshness>,
     /// Tells which ring the node is in. `kvnode dissolve` changes that while the process runs.

@@ -43,7 +43,8 @@ use store::{Change, ChangeOutcome, CollectionEdit, Condition, Key, Record, Store
 
 /// The bytes of lists and documents that one call may edit, as for plain keys.
 const EDITED_BYTES_MAX: usize = 64 << 20;
-/// How often an addition tries to start a counter. Each failed try means that another client has written the key.
+/// How often an addition tries to start a counter. Each failed try means that another client has written the
+/// key.
 const COUNTER_TRIES_MAX: usize = 32;
 
 /// The keys that were read, by name.
@@ -97,7 +98,8 @@ fn keys_to_read<'a>(log: &ItemLog, steps: impl Iterator<Item = &'a ItemStep>) ->
     keys
 }
 
-/// The keys whose writes the node computes for a commit: those that the log has written, and those that are written twice.
+/// The keys whose writes the node computes for a commit: those that the log has written, and those that are
+/// written twice.
 fn computed_keys(log: &ItemLog, steps: &[ItemStep]) -> BTreeSet<Key> {
     let mut written: BTreeSet<Key> =
         log.keys.iter().filter(|(_, entry)| entry.write.is_some()).map(|(key, _)| key.clone()).collect();
@@ -211,8 +213,8 @@ impl Api {
         Evaluator { log, stored, value_bytes_max: self.info().settings.core.value_bytes_max, edited_bytes: 0 }
     }
 
-    /// Runs one call of a transaction in a collection, which changes nothing. `revision` is that of its earlier reads, or 0.
-    /// The ranges are read after the steps.
+    /// Runs one call of a transaction in a collection, which changes nothing. `revision` is that of its
+    /// earlier reads, or 0. The ranges are read after the steps.
     pub async fn evaluate_items(
         &self,
         name: &Key,
@@ -223,7 +225,8 @@ impl Api {
     ) -> Result<EvaluatedItems, ApiError> {
         let (revision, stored) = loop {
             let (first, last) = steps.split_at(steps.len() / 2);
-            // The client asks again for gets that have no reply, so a response need not hold more than one in JSON may.
+            // The client asks again for gets that have no reply, so a response need not hold more than one in
+            // JSON may.
             let may_shorten = !first.is_empty() && last.iter().all(ItemStep::is_get);
             let collections = self.collections().clone();
             let collections = if may_shorten { collections.for_json() } else { collections };
@@ -254,8 +257,8 @@ impl Api {
         Ok(EvaluatedItems { revision: reader.revision, log: evaluator.log, replies, ranges: views })
     }
 
-    /// Waits for a retried commit's turn at the keys that [`Api::plan_items`] will read. The client reserves only those that it has
-    /// read itself, so other writers could starve the commit.
+    /// Waits for a retried commit's turn at the keys that [`Api::plan_items`] will read. The client reserves
+    /// only those that it has read itself, so other writers could starve the commit.
     pub async fn reserve_items(
         &self,
         name: &Key,
@@ -287,7 +290,8 @@ impl Api {
 
     /// Plans the commit of a transaction's log and its last operations.
     ///
-    /// The partition runs the operations on a key that is written once, so they cannot conflict. The node computes the others.
+    /// The partition runs the operations on a key that is written once, so they cannot conflict. The node
+    /// computes the others.
     pub async fn plan_items(
         &self,
         name: &Key,
@@ -346,7 +350,8 @@ impl Api {
         Ok((edited.revision, reply.ok_or(CollectionError::UnexpectedReply)?))
     }
 
-    /// Adds to a number. A key without a lease gets one with this TTL, in the same revision. Returns as [`Api::apply_item`] does.
+    /// Adds to a number. A key without a lease gets one with this TTL, in the same revision. Returns as
+    /// [`Api::apply_item`] does.
     pub async fn add_to_item_for(
         &self,
         name: &Key,

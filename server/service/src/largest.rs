@@ -27,7 +27,8 @@ const NAMED_MAX: usize = 5;
 /// A folder with most of the data is divided into its own folders, down to this level.
 const DEPTH_MAX: usize = 3;
 const TIME_MAX: Duration = Duration::from_secs(2);
-/// A result is reused for this multiple of the time that it took, so that frequent calls cost the ring little.
+/// A result is reused for this multiple of the time that it took, so that frequent calls cost the ring
+/// little.
 const REUSE_FACTOR: u32 = 50;
 
 /// The last measurement, and until when it counts as current.
@@ -48,7 +49,8 @@ fn to_proto(collection: &str, folder: &Key, usage: Usage) -> v1::Usage {
 }
 
 impl Api {
-    /// The largest parts of the data. A caller that asks continually accepts a result that is older by `grace`.
+    /// The largest parts of the data. A caller that asks continually accepts a result that is older by
+    /// `grace`.
     pub(crate) async fn largest(
         &self,
         s: &NodeStatus,

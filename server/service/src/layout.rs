@@ -18,7 +18,8 @@ use tokio::time::timeout;
 
 /// Between two checkpoints, a data directory grows to this many times its node's data.
 const DISK_FACTOR: u64 = 3;
-/// How long the members have to report their disks. A disk that fills up nevertheless takes no further replicas.
+/// How long the members have to report their disks. A disk that fills up nevertheless takes no further
+/// replicas.
 const DISK_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_CALLS_MAX: usize = 64;
 const UNCHANGED: &str = "the ring was not changed";
@@ -83,7 +84,8 @@ fn refusal(why: LayoutRefusal, wanted: Copies) -> ApiError {
 }
 
 impl Api {
-    /// Changes the ring's layout, or reports what that would require. Without a change, it reports the progress of the last one.
+    /// Changes the ring's layout, or reports what that would require. Without a change, it reports the
+    /// progress of the last one.
     pub async fn change_layout(
         &self,
         request: &v1::ChangeLayoutRequest,

@@ -9,7 +9,8 @@ use proto::v1;
 use ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With more members, a follower and the leader are no quorum, so a read at a follower would take a further round trip.
+/// With more members, a follower and the leader are no quorum, so a read at a follower would take a further
+/// round trip.
 const READERS_MAX: usize = 3;
 
 impl Api {
@@ -45,7 +46,8 @@ fn readers(partitions: &[PartitionView]) -> BTreeSet<NodeId> {
     if (2..=READERS_MAX).contains(&members.len()) { members } else { BTreeSet::new() }
 }
 
-/// The leader that the local replica follows, or that claims the partition. Otherwise the preferred leader or, if that is down, the next member.
+/// The leader that the local replica follows, or that claims the partition. Otherwise the preferred leader
+/// or, if that is down, the next member.
 fn leader(view: &PartitionView) -> Option<NodeId> {
     let preferred = usize::try_from(view.partition.0).ok()?.checked_rem(view.members.len())?;
     let members = view.members.iter().cycle().skip(preferred).take(view.members.len());

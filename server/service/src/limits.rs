@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 /// The limit on the total size of the values that one call returns.
 pub const VALUES_BYTES_MAX: usize = 64 << 20;
 
-/// The largest request of a transaction. It does not depend on a node's settings: a commit may be retried on another node,
-/// which must decode it to recognize the retry.
+/// The largest request of a transaction. It does not depend on a node's settings: a commit may be retried on
+/// another node, which must decode it to recognize the retry.
 pub const TRANSACTION_BYTES_MAX: usize = VALUE_BYTES_CEILING + (2 << 20);
 
 /// Refuses an encoded log with more keys than the core takes, before it is decoded.

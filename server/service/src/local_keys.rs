@@ -23,8 +23,8 @@ const SCANNED_MAX: usize = 20_000;
 /// The most keys in one response, and their total length. The last key may exceed that.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 256 << 10;
-/// For a caller that may not read all keys, scans start and stop only at the edges of 4096 equal cells of positions. These
-/// are the bits of a position within its cell.
+/// For a caller that may not read all keys, scans start and stop only at the edges of 4096 equal cells of
+/// positions. These are the bits of a position within its cell.
 const CELL_MASK: Position = Position::MAX >> 12;
 
 /// The keys that a request asks for.

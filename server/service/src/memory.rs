@@ -18,13 +18,15 @@ use tokio::time::{Instant, timeout};
 const MEMORY_FIX: &str = "delete keys, raise --max-memory or add nodes";
 const MACHINE_FIX: &str = "delete keys, free memory on its machine or add nodes on other machines";
 const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
-/// A node counts as full when less than this fraction of its memory for data is left, and the largest value does not fit.
+/// A node counts as full when less than this fraction of its memory for data is left, and the largest value
+/// does not fit.
 const FULL_DIVISOR: u64 = 20;
 /// With less than this fraction left, it is nearly full.
 const NEARLY_FULL_DIVISOR: u64 = 5;
 const NAMES_MAX: usize = 8;
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
-/// A listing is reused for this long for each collection and each member, so that frequent calls cost the ring little.
+/// A listing is reused for this long for each collection and each member, so that frequent calls cost the
+/// ring little.
 const REUSE_TIME: Duration = Duration::from_millis(2);
 
 pub(crate) fn to_proto(budget: &Budget) -> v1::Memory {

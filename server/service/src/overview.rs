@@ -37,8 +37,8 @@ pub struct Overview {
     pub causes: Vec<Cause>,
     /// How many of the failing instances are on dead hosts.
     pub instances_on_dead_hosts: usize,
-    /// The memory of each member's data without history, by ID. It is from gossip, which carries only large changes, and may not
-    /// have reached this node yet.
+    /// The memory of each member's data without history, by ID. It is from gossip, which carries only large
+    /// changes, and may not have reached this node yet.
     pub data_bytes: BTreeMap<String, u64>,
 }
 
@@ -47,7 +47,8 @@ fn is_gone(m: &MemberView) -> bool {
     m.condition.life == Life::Left || m.info.state == MemberState::Dead && !m.is_absent
 }
 
-/// The dead nodes that have left a ring with fewer nodes than replicas. The vacancies are those of the members that went last.
+/// The dead nodes that have left a ring with fewer nodes than replicas. The vacancies are those of the
+/// members that went last.
 fn unreplaced(members: &[MemberView], replicas: usize) -> Vec<NodeRef> {
     let vacancies = replicas.saturating_sub(members.iter().filter(|m| can_take_data(m)).count());
     let mut gone: Vec<&MemberView> =
@@ -80,7 +81,8 @@ impl Api {
         })
     }
 
-    /// The members that do not respond, by address. A dead memory-only node counts only until other nodes have taken its place.
+    /// The members that do not respond, by address. A dead memory-only node counts only until other nodes
+    /// have taken its place.
     async fn awaited_members(
         &self,
         s: &NodeStatus,

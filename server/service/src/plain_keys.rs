@@ -107,7 +107,8 @@ fn snapshot_unanswered(waited: Duration) -> ApiError {
 }
 
 impl Api {
-    /// Reads a plain key with its remaining TTL. Without `staleness` the read is linearizable, and its age is zero.
+    /// Reads a plain key with its remaining TTL. Without `staleness` the read is linearizable, and its age is
+    /// zero.
     pub async fn read_key(
         &self,
         key: &str,
@@ -162,8 +163,8 @@ impl Api {
         }
     }
 
-    /// Reads a key whose transaction may have committed. A replica reports the TTL of that write only after the lock is released,
-    /// which the read brings about.
+    /// Reads a key whose transaction may have committed. A replica reports the TTL of that write only after
+    /// the lock is released, which the read brings about.
     async fn read_locked(&self, key: &str, locked: &KeyInfo) -> Result<Option<PlainEntry>, ApiError> {
         let (began, deadline) = (Instant::now(), self.info().settings.core.operation_deadline);
         while began.elapsed() < deadline {

@@ -21,8 +21,8 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Vec<K
             view.members.iter().map(|(n, is_alive)| (n.id, *is_alive && !is_gone(n.id))).collect();
         votes.values().filter(|can_vote| **can_vote).count() > votes.len() / 2
     };
-    // Without a replica, a view shows the target placement, which soon leaves out the members that are down. So a known
-    // leader is better evidence of a quorum.
+    // Without a replica, a view shows the target placement, which soon leaves out the members that are down.
+    // So a known leader is better evidence of a quorum.
     let with_quorum = views.iter().filter(has_quorum);
     let has_leader = with_quorum.clone().any(|view| view.leader.is_some());
     let served: BTreeMap<_, _> = with_quorum

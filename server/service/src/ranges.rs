@@ -87,7 +87,8 @@ fn too_large(query: &ScanQuery, limit: core::time::Duration) -> ApiError {
 }
 
 impl Api {
-    /// Executes the steps of a call that does not commit, and then reads ranges of plain keys. The log gets their guards.
+    /// Executes the steps of a call that does not commit, and then reads ranges of plain keys. The log gets
+    /// their guards.
     pub async fn transact_and_list(
         &self,
         parent: Option<TraceParent>,

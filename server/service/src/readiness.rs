@@ -204,7 +204,8 @@ impl Readiness {
         };
         let mut checks = vec![
             Check { name: "joined", is_ok: phase == Phase::Member, reason: joined },
-            // This line only informs: by invariant 2, lost members matter only through `quorum` and `serving`.
+            // This line only informs: by invariant 2, lost members matter only through `quorum` and
+            // `serving`.
             Check { name: "members", is_ok: true, reason: members },
             Check { name: "filled", is_ok: has_replicas || s.is_excused_from_filling(), reason: filled },
             Check { name: "quorum", is_ok: probe_ok, reason: probe },
@@ -216,7 +217,8 @@ impl Readiness {
         checks
     }
 
-    /// The condition that only a node which requires a login has. Without a quorum, other nodes may not do better.
+    /// The condition that only a node which requires a login has. Without a quorum, other nodes may not do
+    /// better.
     fn users_check(&self, status: &NodeStatus) -> Option<Check> {
         let is_loaded = self.info.access.has_ring_users();
         let reason = format!("the node has {}loaded the ring's users", if is_loaded { "" } else { "not " });
@@ -238,7 +240,8 @@ impl Readiness {
         Some(Check { name: "recovered", is_ok: status.is_recovered(), reason })
     }
 
-    /// Whether the data directory has damage that the node has found and not yet repaired. That makes no node unready.
+    /// Whether the data directory has damage that the node has found and not yet repaired. That makes no node
+    /// unready.
     pub fn is_disk_damaged(&self) -> bool {
         self.info.disk.as_ref().is_some_and(|disk| disk.scrub().is_damaged)
     }
@@ -271,7 +274,8 @@ impl Readiness {
         !keys.is_empty() && select_ok(keys.into_iter().map(|key| Box::pin(self.read(key)))).await.is_ok()
     }
 
-    /// Reads the probe key. All nodes read the same one, so if that fails or is slow, other partitions decide.
+    /// Reads the probe key. All nodes read the same one, so if that fails or is slow, other partitions
+    /// decide.
     async fn read_any(&self, status: &NodeStatus) -> Result<(), String> {
         let patience =
             if status.partitions_without_quorum > 0 { Duration::ZERO } else { self.info.probe_interval / 2 };

@@ -165,7 +165,8 @@ impl RingCollection {
         });
     }
 
-    /// The copy and its age, without any communication. It has every write that was acknowledged longer ago than that.
+    /// The copy and its age, without any communication. It has every write that was acknowledged longer ago
+    /// than that.
     pub fn last_known(self: &Arc<RingCollection>) -> Option<(Arc<RingRecords>, Duration)> {
         self.start();
         self.follower.last_known()
@@ -194,7 +195,8 @@ impl RingCollection {
         Subscription { _source: Arc::clone(self), copies, prefix: prefix.to_vec(), seen: None }
     }
 
-    /// Applies writes to distinct keys atomically, on the account of `call`, and returns the revision after them.
+    /// Applies writes to distinct keys atomically, on the account of `call`, and returns the revision after
+    /// them.
     pub async fn write(
         self: &Arc<RingCollection>,
         call: &Collections,
@@ -204,8 +206,8 @@ impl RingCollection {
         Ok(RingCollection::write_if_unchanged(call, &read, &[], writes).await?.unwrap_or_default())
     }
 
-    /// Like [`RingCollection::write`], if the records with these keys are still as in `read`, present or absent. Otherwise it changes
-    /// nothing and returns `None`.
+    /// Like [`RingCollection::write`], if the records with these keys are still as in `read`, present or
+    /// absent. Otherwise it changes nothing and returns `None`.
     pub async fn write_if_unchanged(
         call: &Collections,
         read: &RingRecords,
@@ -251,7 +253,8 @@ pub struct RingChanges {
     pub changed: Vec<Key>,
 }
 
-/// Follows the records with one prefix. It may skip revisions, and goes back after a forced recovery has lost writes.
+/// Follows the records with one prefix. It may skip revisions, and goes back after a forced recovery has lost
+/// writes.
 #[derive(Debug)]
 pub struct Subscription {
     /// Keeps the sender of `copies` alive.
@@ -262,8 +265,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Waits until records with the prefix change. The first call returns as soon as the node has a copy, with all their keys.
-    /// It can be cancelled without losing a change.
+    /// Waits until records with the prefix change. The first call returns as soon as the node has a copy,
+    /// with all their keys. It can be cancelled without losing a change.
     pub async fn next(&mut self) -> RingChanges {
         loop {
             let current = self.copies.borrow_and_update().clone();

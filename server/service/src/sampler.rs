@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 const CALLS_PER_INTERVAL_MAX: usize = 25;
 /// The same without an open dashboard. The findings about other nodes still need these polls.
 const UNVIEWED_CALLS_MAX: usize = 8;
-/// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would all
-/// be delayed at the same moment.
+/// This many nodes are polled back to back, and the rest with pauses. Otherwise nodes that share CPUs would
+/// all be delayed at the same moment.
 const CALL_BURST_MAX: usize = 8;
 const CALL_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for polling a nearby node.

@@ -72,7 +72,8 @@ pub struct Page {
     pub age: Option<Duration>,
     /// The partitions that a partial scan has left out.
     pub missing: PartitionSet,
-    /// The locked keys that a partial scan has left out, because it could not learn the outcome of their transactions.
+    /// The locked keys that a partial scan has left out, because it could not learn the outcome of their
+    /// transactions.
     pub undecided: Vec<Key>,
     /// For a transaction's listing, where each partition was first read.
     pub(crate) read_points: Vec<(PartitionId, ReadPoint)>,
@@ -101,7 +102,8 @@ struct Filling<'a> {
 }
 
 impl Filling<'_> {
-    /// Whether the page needs no further round. `is_repeated` says that the last one has not read its whole span.
+    /// Whether the page needs no further round. `is_repeated` says that the last one has not read its whole
+    /// span.
     fn is_enough(&self, is_repeated: bool) -> bool {
         let (entries, limit) = (self.page.entries(), page_keys(self.query.limit));
         let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
@@ -268,7 +270,8 @@ impl Filling<'_> {
 }
 
 impl Api {
-    /// Returns one page of the keys that match and of their folders, or counts them for as long as a page may take.
+    /// Returns one page of the keys that match and of their folders, or counts them for as long as a page may
+    /// take.
     pub async fn scan(&self, query: &ScanQuery) -> Result<Page, ApiError> {
         query.check()?;
         let mut unread = query.first_scan(self);

@@ -21,8 +21,8 @@ pub struct SlotRange {
     pub is_live: bool,
 }
 
-/// Fills `slots` with a partition's members, each given with whether it is live. A client that counts the live slots then
-/// finds a majority exactly if the partition has one.
+/// Fills `slots` with a partition's members, each given with whether it is live. A client that counts the
+/// live slots then finds a majority exactly if the partition has one.
 pub fn fit(members: &mut Vec<(NodeRef, bool)>, slots: usize) {
     let distinct: BTreeSet<&(NodeRef, bool)> = members.iter().collect();
     let has_quorum = 2 * distinct.iter().filter(|(_, is_live)| *is_live).count() > distinct.len();

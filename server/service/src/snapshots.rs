@@ -119,7 +119,8 @@ impl Api {
         self.snapshot_page(id, ScanSpace::Named(keys), KeyRange::all()).await
     }
 
-    /// Lists the collections that the caller may read as a whole, from the name `from` on, as in [`ScanSpace::Collections`].
+    /// Lists the collections that the caller may read as a whole, from the name `from` on, as in
+    /// [`ScanSpace::Collections`].
     pub async fn snapshot_collections(
         &self,
         id: ClientSnapshotId,

@@ -40,7 +40,8 @@ const PAGE_BYTES: usize = 256 << 10;
 pub(crate) struct UserState {
     /// The state of the ring's own collection whose users are in force.
     applied: Arc<Mutex<Option<Arc<RingRecords>>>>,
-    /// Whether a copy without users shows that the ring has none. Before that, a restore may still bring them.
+    /// Whether a copy without users shows that the ring has none. Before that, a restore may still bring
+    /// them.
     is_ring_open: AtomicBool,
     /// Held during a change. Two at once would only make one of them start again.
     changing: Mutex<()>,
@@ -49,7 +50,8 @@ pub(crate) struct UserState {
     logins: login::PasswordLogins,
 }
 
-/// Keeps the node's copy of the ring's users in force until the node stops. `api` has the node's own permissions.
+/// Keeps the node's copy of the ring's users in force until the node stops. `api` has the node's own
+/// permissions.
 pub async fn follow(api: Api) {
     if api.info.access.has_users() {
         tokio::join!(follow_records(&api), prefixes::follow_rule(&api));
@@ -64,7 +66,8 @@ async fn follow_records(api: &Api) {
     access.forget_ring_users();
     let ring = loop {
         match api.node_status().await {
-            // Without a copy, the node tells the users of the backup to retry, instead of refusing their tokens.
+            // Without a copy, the node tells the users of the backup to retry, instead of refusing their
+            // tokens.
             Ok(status) if status.availability.awaits_restore => {
                 tokio::time::sleep(RESTORE_POLL_INTERVAL).await
             }
@@ -86,7 +89,8 @@ async fn follow_records(api: &Api) {
     tokio::join!(confirm_open, apply_changes(api));
 }
 
-/// Whether no partition is being restored, and the node's copy of the ring's own collection is newer than any restore.
+/// Whether no partition is being restored, and the node's copy of the ring's own collection is newer than any
+/// restore.
 async fn has_copy_of_open_ring(api: &Api) -> bool {
     api.first_keys(1).await.is_ok() && api.ring_collection.sync().await.is_ok()
 }

@@ -257,7 +257,8 @@ impl VirtualNode {
         }
     }
 
-    /// Hands over the node's replicas, by the rules for a stopping process. The node can be dropped once this completes.
+    /// Hands over the node's replicas, by the rules for a stopping process. The node can be dropped once this
+    /// completes.
     fn hand_over(&mut self) -> impl Future<Output = ()> + Send + use<> {
         self.is_ending = true;
         let (handle, peers) = (self.handle.clone(), Arc::clone(&self.peers));

@@ -62,7 +62,8 @@ pub enum DecodeError {
 
 /// Room for the encoding of an entry or a record, beyond its keys and values.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
-/// The chunks of a batch that are kept in encoded form. A checkpoint may add twice the size of the other records.
+/// The chunks of a batch that are kept in encoded form. A checkpoint may add twice the size of the other
+/// records.
 const BUFFERED_CHUNK_BYTES_MAX: usize = 1 << 20;
 /// A larger entry is written without a buffer.
 const BUFFERED_ENTRY_BYTES_MAX: usize = 64 << 10;
@@ -280,7 +281,8 @@ fn open_field(out: &mut Section<'_>, others: &impl Message, tag: u32, content_by
     encode_varint(to_u64(content_bytes), &mut out.buffer);
 }
 
-/// Appends a record with an update. The nesting is written here, because `prost` would copy the entries' payloads.
+/// Appends a record with an update. The nesting is written here, because `prost` would copy the entries'
+/// payloads.
 fn encode_update<'a>(
     out: &mut Section<'a>,
     partition: PartitionId,

@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 /// A locked data directory. The lock is held until all clones, and everything made from them, are dropped.
 ///
-/// At most one [`Wal`] of a directory may exist, and none during [`DataDir::set_aside`], [`DataDir::reset`] or
-/// [`DataDir::install`].
+/// At most one [`Wal`] of a directory may exist, and none during [`DataDir::set_aside`], [`DataDir::reset`]
+/// or [`DataDir::install`].
 #[derive(Clone, Debug)]
 pub struct DataDir {
     folder: Folder,
@@ -53,8 +53,8 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Takes two locks. On NFS, the one on the directory holds only on this machine. The one on a file is taken last, so that a
-    /// directory which is refused does not get that file.
+    /// Takes two locks. On NFS, the one on the directory holds only on this machine. The one on a file is
+    /// taken last, so that a directory which is refused does not get that file.
     fn lock(folder: Folder, is_writable: bool) -> Result<DataDir, Error> {
         let path = folder.path.clone();
         let local_lock = match folder.disk.lock(&path) {
@@ -109,8 +109,8 @@ impl DataDir {
         self.folder.sync()
     }
 
-    /// Durably removes the record of a protection from the directory at `path`, and returns whether it had one. It takes no lock,
-    /// because a running node uses these records only when it starts.
+    /// Durably removes the record of a protection from the directory at `path`, and returns whether it had
+    /// one. It takes no lock, because a running node uses these records only when it starts.
     pub fn remove_safeguard(disk: Arc<dyn Disk>, path: &Path, name: &str) -> Result<bool, Error> {
         let (folder, file) = (Folder { disk, path: path.to_owned() }, format!("{SAFEGUARD_PREFIX}{name}"));
         let listing = folder.list()?;
@@ -166,7 +166,8 @@ impl DataDir {
         self.scan_with(codec::decode, visit)
     }
 
-    /// Reads the log once to find the streams that a replay or a scan has to load. It leaves damage for those to report.
+    /// Reads the log once to find the streams that a replay or a scan has to load. It leaves damage for those
+    /// to report.
     pub fn needed_streams(&self, mut on_progress: impl FnMut(Progress)) -> Result<NeededStreams, Error> {
         let mut needed = NeededStreams::default();
         self.scan_with(codec::decode_outline, |found| {
@@ -178,7 +179,8 @@ impl DataDir {
         Ok(needed)
     }
 
-    /// The node's latest state, if the last segments have it. This is a hint that takes little time and ignores damage.
+    /// The node's latest state, if the last segments have it. This is a hint that takes little time and
+    /// ignores damage.
     pub fn recent_node_record(&self) -> Option<NodeRecord> {
         recent::node_record(&self.folder)
     }
@@ -211,8 +213,8 @@ impl DataDir {
         relocate::delete_log(&self.folder)
     }
 
-    /// Writes `batches`, numbered from 1, as a new log of `node`, and then replaces the contents of the directory
-    /// by it. Returns where the old contents were set aside.
+    /// Writes `batches`, numbered from 1, as a new log of `node`, and then replaces the contents of the
+    /// directory by it. Returns where the old contents were set aside.
     pub fn install(
         &self,
         node: NodeId,
@@ -268,8 +270,9 @@ impl Replayed {
         &self.report
     }
 
-    /// Cuts off a torn tail, and makes everything that was replayed durable. That overwrites parts of the log, for which a
-    /// copy-on-write file system needs space. It may be called again only after [`Error::Full`].
+    /// Cuts off a torn tail, and makes everything that was replayed durable. That overwrites parts of the
+    /// log, for which a copy-on-write file system needs space. It may be called again only after
+    /// [`Error::Full`].
     pub fn repair(&mut self) -> Result<(), Error> {
         self.dir.check_writable()?;
         if !self.is_repaired {

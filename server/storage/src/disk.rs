@@ -45,8 +45,9 @@ pub trait Disk: Debug + Send + Sync {
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Locks a directory without modifying it. Fails with [`io::ErrorKind::WouldBlock`] if it is locked.
     fn lock(&self, path: &Path) -> io::Result<DiskLock>;
-    /// Locks a regular file, which also excludes other machines that share the file system. For writing, the file is created
-    /// if it is missing. Fails as [`Disk::lock`]. A disk that no other machine can reach does nothing.
+    /// Locks a regular file, which also excludes other machines that share the file system. For writing, the
+    /// file is created if it is missing. Fails as [`Disk::lock`]. A disk that no other machine can reach does
+    /// nothing.
     fn lock_file(&self, _path: &Path, _is_writing: bool) -> io::Result<DiskLock> {
         Ok(Box::new(()))
     }
@@ -64,8 +65,8 @@ pub trait DiskFile: Debug + Send {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`. If space is lacking, it may have written some of the sectors.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Extends the file with zeros to at least `size`, and reserves the space. A copy-on-write file system may still
-    /// need more for a later write.
+    /// Extends the file with zeros to at least `size`, and reserves the space. A copy-on-write file system
+    /// may still need more for a later write.
     fn allocate(&self, size: u64) -> io::Result<()>;
     /// Makes its contents and size durable.
     fn sync(&self) -> io::Result<()>;

@@ -94,7 +94,8 @@ pub enum Error {
         /// Its format version.
         version: u32,
     },
-    /// A record passes its checksum but cannot be decoded. It is not damage: a later release may have written it.
+    /// A record passes its checksum but cannot be decoded. It is not damage: a later release may have written
+    /// it.
     #[error("{location}: this release cannot decode an intact record: {reason}")]
     Undecodable {
         /// The batch.
@@ -113,13 +114,15 @@ pub enum Error {
         /// That error.
         reason: String,
     },
-    /// A read-only open found files that were being moved. Opening the directory for writing finishes the move.
+    /// A read-only open found files that were being moved. Opening the directory for writing finishes the
+    /// move.
     #[error("{} was being set aside or recovered when its process stopped", path.display())]
     Interrupted {
         /// The directory.
         path: PathBuf,
     },
-    /// The file system or a quota has no space. The log has the same batches, and the operation may be retried.
+    /// The file system or a quota has no space. The log has the same batches, and the operation may be
+    /// retried.
     #[error("no space is left on the device or in the quota for {}", path.display())]
     Full {
         /// The file.

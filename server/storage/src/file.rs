@@ -33,7 +33,8 @@ impl OpenFile {
         self.file.read_at(offset, buffer).context("read", &self.path)
     }
 
-    /// After [`Error::Full`] the write may be repeated: unlike a failed sync, it has lost nothing that was written before.
+    /// After [`Error::Full`] the write may be repeated: unlike a failed sync, it has lost nothing that was
+    /// written before.
     pub(crate) fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), Error> {
         self.file.write_at(offset, bytes).context("write", &self.path).map_err(|e| e.or_full(&self.path))
     }

@@ -158,7 +158,8 @@ impl<'a> FrameReader<'a> {
         self.bytes(offset).map(classify)
     }
 
-    /// The data of a frame from `offset` to the end of its sector, or `bytes_max` of it. Moves `offset` behind that data.
+    /// The data of a frame from `offset` to the end of its sector, or `bytes_max` of it. Moves `offset`
+    /// behind that data.
     pub(crate) fn data(&mut self, offset: &mut u64, bytes_max: u64) -> Result<&[u8], Error> {
         let sector = *offset - *offset % SECTOR;
         let start = to_usize(*offset - sector).max(STAMP_BYTES);

@@ -32,7 +32,8 @@ impl Listing {
         self.0.iter().filter(|name| name.to_string_lossy().starts_with(SET_ASIDE_PREFIX)).count()
     }
 
-    /// All entries except the system's, the lock, the safeguards, and the folders of set-aside and recovered logs.
+    /// All entries except the system's, the lock, the safeguards, and the folders of set-aside and recovered
+    /// logs.
     pub(crate) fn contents(&self) -> impl Iterator<Item = &OsString> {
         let own = [LOCK, SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];
         self.0.iter().filter(move |name| {
@@ -44,7 +45,8 @@ impl Listing {
         })
     }
 
-    /// An entry that shows that the directory belongs to another program, unless it has a valid identity file.
+    /// An entry that shows that the directory belongs to another program, unless it has a valid identity
+    /// file.
     pub(crate) fn foreign_entry(&self) -> Option<&OsString> {
         if self.has(SET_ASIDE_PENDING) || self.has(RECOVERED_MOVING) || !self.segments().is_empty() {
             return None;
@@ -106,8 +108,8 @@ impl Folder {
         self.discard_if_full(name, created)
     }
 
-    /// Deletes a file that holds nothing of value if preparing it has failed for lack of space. That includes a failed
-    /// sync, which is not retried because the file is gone.
+    /// Deletes a file that holds nothing of value if preparing it has failed for lack of space. That includes
+    /// a failed sync, which is not retried because the file is gone.
     pub(crate) fn discard_if_full<T>(&self, name: &str, result: Result<T, Error>) -> Result<T, Error> {
         let result = result.map_err(|error| error.or_full(&self.path.join(name)));
         if matches!(result, Err(Error::Full { .. })) {

@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 /// The background work of a [`Wal`](crate::Wal). It may run on another thread, at the same time as appends.
 ///
-/// Without it, no segment is deleted, and a commit that fills a segment waits for the next one to be allocated.
+/// Without it, no segment is deleted, and a commit that fills a segment waits for the next one to be
+/// allocated.
 #[derive(Clone, Debug)]
 pub struct Maintenance(Arc<Shared>);
 

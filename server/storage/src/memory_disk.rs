@@ -151,7 +151,8 @@ impl MemoryDisk {
         state.volume.power_cut(&mut survival(loss, &mut state.rng));
     }
 
-    /// Lets that many more modifying operations succeed. Then everything fails until the next kill or power cut.
+    /// Lets that many more modifying operations succeed. Then everything fails until the next kill or power
+    /// cut.
     pub fn crash_after(&self, operations: u64) {
         self.0.lock().operations_until_crash = Some(operations);
     }
@@ -161,8 +162,8 @@ impl MemoryDisk {
         self.0.lock().operations
     }
 
-    /// Lets that many more file syncs succeed. The next one fails: it writes a random subset of the dirty sectors
-    /// and marks all of them clean.
+    /// Lets that many more file syncs succeed. The next one fails: it writes a random subset of the dirty
+    /// sectors and marks all of them clean.
     pub fn fail_sync_after(&self, syncs: u64) {
         self.0.lock().syncs_until_failure = Some(syncs);
     }
@@ -187,8 +188,8 @@ impl MemoryDisk {
         self.0.lock().is_copy_on_write = true;
     }
 
-    /// Among the modifying operations with these numbers, those that create, extend, write, sync or rename a file find
-    /// no space. A write then ends halfway, and a sync fails as in [`MemoryDisk::fail_sync_after`].
+    /// Among the modifying operations with these numbers, those that create, extend, write, sync or rename a
+    /// file find no space. A write then ends halfway, and a sync fails as in [`MemoryDisk::fail_sync_after`].
     pub fn refuse_space(&self, operations: Range<u64>) {
         self.0.lock().without_space = operations;
     }

@@ -5,8 +5,8 @@ use std::ffi::OsStr;
 pub(crate) const IDENTITY: &str = "identity";
 /// An empty file whose lock excludes other machines. It is never moved or deleted.
 pub(crate) const LOCK: &str = "lock";
-/// Starts the name of an empty file for each kind of protection that the node had at its last start. These files belong to the
-/// directory, and stay when its log is replaced.
+/// Starts the name of an empty file for each kind of protection that the node had at its last start. These
+/// files belong to the directory, and stay when its log is replaced.
 pub(crate) const SAFEGUARD_PREFIX: &str = "secured-";
 /// The identity file while a log is created or deleted. The segments beside it hold nothing of value.
 pub(crate) const IDENTITY_PENDING: &str = "identity.tmp";

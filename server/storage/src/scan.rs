@@ -91,7 +91,8 @@ pub(crate) struct LogState {
     pub(crate) last_header: BatchHeader,
     /// The unused space after the seals.
     pub(crate) skipped_bytes: u64,
-    /// The segment and the extent of the last batch or seal. `None` if it has a zero sector but is proved synced.
+    /// The segment and the extent of the last batch or seal. `None` if it has a zero sector but is proved
+    /// synced.
     pub(crate) last_frame: Option<(u64, Range<u64>)>,
     /// An empty segment after the active one, left by a crash before the seal.
     pub(crate) unused_segment: Option<u64>,
@@ -213,7 +214,8 @@ impl<'a> Scanner<'a> {
             End::Open(offset) => self.state.offset = offset,
             End::Damaged => {}
         }
-        // The segment of the last batch is never deleted, so a log without batches still has its first segment.
+        // The segment of the last batch is never deleted, so a log without batches still has its first
+        // segment.
         let needed_from = self.state.last_header.retain_from.max(1);
         if self.is_start_damaged || self.first_batch.map_or(first <= 1, |batch| batch <= needed_from) {
             Ok(())

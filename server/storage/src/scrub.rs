@@ -41,8 +41,9 @@ impl Scrubber {
         Scrubber { folder, node, maintenance }
     }
 
-    /// Reads the needed files once, and reports the first damage or read error in each. `pace` gets the number of bytes
-    /// that were read since its last call, and may sleep. If it returns false, the pass ends and returns false.
+    /// Reads the needed files once, and reports the first damage or read error in each. `pace` gets the
+    /// number of bytes that were read since its last call, and may sleep. If it returns false, the pass ends
+    /// and returns false.
     ///
     /// The newest segment comes first, because its repair also makes all earlier ones obsolete.
     pub fn pass(&self, pace: &mut dyn FnMut(u64) -> bool, report: &mut dyn FnMut(Error)) -> bool {

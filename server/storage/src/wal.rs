@@ -37,8 +37,8 @@ pub(crate) fn usable_segment_bytes(bytes: u64) -> u64 {
 
 /// Makes the disk agree with what was replayed.
 ///
-/// After a failed sync, the page cache can hold data that is marked clean but is not on disk. So the last frame
-/// and the zeros after it are written again, however they look.
+/// After a failed sync, the page cache can hold data that is marked clean but is not on disk. So the last
+/// frame and the zeros after it are written again, however they look.
 pub(crate) fn repair_tail(folder: &Folder, state: &LogState) -> Result<(), Error> {
     folder.remove(SPARE_SEGMENT)?;
     folder.remove(NEXT_SEGMENT)?;
@@ -115,14 +115,15 @@ impl Wal {
     /// Writes a batch. It is durable only after [`Wal::sync`].
     ///
     /// # Panics
-    /// If the previous batch is not synced, `batch` does not have the next number, or it differs from a batch that got
-    /// [`Error::Full`].
+    /// If the previous batch is not synced, `batch` does not have the next number, or it differs from a batch
+    /// that got [`Error::Full`].
     pub fn write(&mut self, batch: &WriteBatch) -> Result<(), Error> {
         self.maintenance.check_not_poisoned()?;
         assert!(!self.has_unsynced_batch, "the previous batch is not synced");
         assert_eq!(batch.number.checked_sub(1), Some(self.last_header.number), "batch numbers have a gap");
         let result = match self.write_frame(batch) {
-            // On a copy-on-write file system even an allocated sector needs space. The spare segment holds some for that.
+            // On a copy-on-write file system even an allocated sector needs space. The spare segment holds
+            // some for that.
             Err(Error::Full { .. }) if self.maintenance.has_spare() => {
                 self.release_spare().and_then(|()| self.write_frame(batch))
             }
@@ -133,9 +134,9 @@ impl Wal {
 
     /// Makes the written batch durable. Returns its end position.
     ///
-    /// The difference of two positions is the disk space between them. That includes the end of a segment into
-    /// which the next batch did not fit, which with large batches is up to half of the log. Positions can be
-    /// compared until the log is opened again.
+    /// The difference of two positions is the disk space between them. That includes the end of a segment
+    /// into which the next batch did not fit, which with large batches is up to half of the log. Positions
+    /// can be compared until the log is opened again.
     pub fn sync(&mut self) -> Result<u64, Error> {
         self.maintenance.check_not_poisoned()?;
         self.maintenance.poison_on_error(self.file.sync())?;
@@ -159,10 +160,12 @@ impl Wal {
         Scrubber::new(self.folder.clone(), self.node, self.maintenance())
     }
 
-    /// Acts on what the scrubber has found: writes a damaged identity file again, and seals a damaged active segment.
-    /// Returns the last batch that has to become obsolete, after which maintenance deletes the damaged segments.
+    /// Acts on what the scrubber has found: writes a damaged identity file again, and seals a damaged active
+    /// segment. Returns the last batch that has to become obsolete, after which maintenance deletes the
+    /// damaged segments.
     ///
-    /// Call it between appends while [`Maintenance::is_damaged`] holds. What finds no space is left for a later call.
+    /// Call it between appends while [`Maintenance::is_damaged`] holds. What finds no space is left for a
+    /// later call.
     pub fn abandon_damaged(&mut self) -> Result<Option<u64>, Error> {
         self.maintenance.check_not_poisoned()?;
         // A failure here loses no batch, and ending the process would lose the memory that is still good.
@@ -198,7 +201,8 @@ impl Wal {
         &self.file.path
     }
 
-    /// The files without which the log cannot be replayed. Maintenance deletes none of them, and their sizes do not change.
+    /// The files without which the log cannot be replayed. Maintenance deletes none of them, and their sizes
+    /// do not change.
     pub fn needed_files(&self) -> Vec<PathBuf> {
         let segments = self.maintenance.needed_segments().into_iter().chain([self.active.number]);
         segments
@@ -213,8 +217,8 @@ impl Wal {
         self.active.bytes + self.maintenance.used_bytes()
     }
 
-    /// The space that is left on the file system. It is 0 while a limit that the file system does not report, such as a
-    /// user's quota, refuses the spare segment.
+    /// The space that is left on the file system. It is 0 while a limit that the file system does not report,
+    /// such as a user's quota, refuses the spare segment.
     pub fn free_bytes(&self) -> Result<u64, Error> {
         let reported = self.folder.free_bytes()?;
         let is_limited = self.maintenance.is_spare_refused() && reported >= self.maintenance.segment_bytes();
@@ -254,7 +258,8 @@ impl Wal {
             self.refused.replace(header).is_none_or(|refused| refused == header),
             "a refused batch has changed"
         );
-        // The seal of a damaged segment may have found no space, and its successor may be too small for this frame.
+        // The seal of a damaged segment may have found no space, and its successor may be too small for this
+        // frame.
         while self.next.is_some() || self.offset + frame_bytes + SECTOR > self.active.bytes {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
@@ -270,7 +275,8 @@ impl Wal {
         Ok(())
     }
 
-    /// The preallocated segment, if there is one. It holds nothing, so a job that deletes temporary files does no harm.
+    /// The preallocated segment, if there is one. It holds nothing, so a job that deletes temporary files
+    /// does no harm.
     fn open_spare(&self) -> Result<Option<OpenFile>, Error> {
         if !self.maintenance.has_spare() {
             return Ok(None);

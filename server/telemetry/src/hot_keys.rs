@@ -20,8 +20,8 @@ use store::Key;
 const KEYS_MAX: usize = 128;
 /// The first this many operations of an interval are all counted.
 const UNSAMPLED_OPERATIONS: u64 = 256;
-/// After those, one operation in this many is counted, with this weight. It is prime, so that sampling does not
-/// alias with a periodic access pattern.
+/// After those, one operation in this many is counted, with this weight. It is prime, so that sampling does
+/// not alias with a periodic access pattern.
 const SAMPLE_ONE_IN: u32 = 17;
 /// After this many operations in an interval, sampling becomes sparser.
 const BUSY_OPERATIONS: u64 = 2048;
@@ -36,7 +36,8 @@ const COUNT_MIN: f64 = 0.05;
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     operations: f64,
-    /// The part of `operations` that may belong to other keys. It keeps the key in the table, but is not reported.
+    /// The part of `operations` that may belong to other keys. It keeps the key in the table, but is not
+    /// reported.
     doubtful_operations: f64,
     conflicts: f64,
 }
@@ -91,7 +92,8 @@ impl HotKeys {
             c.conflicts += more.conflicts;
             return;
         }
-        // A first sample proves only one operation. Otherwise a bulk load would show keys that it wrote once as hot.
+        // A first sample proves only one operation. Otherwise a bulk load would show keys that it wrote once
+        // as hot.
         let mut count = Count { doubtful_operations: (more.operations - 1.0).max(0.0), ..more };
         if all.len() >= KEYS_MAX {
             let weight = |c: &Count| c.operations + c.conflicts;

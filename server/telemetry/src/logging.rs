@@ -43,7 +43,8 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, Worke
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(BUFFERED_LINES_MAX).finish(std::io::stderr());
     let is_shown = move |m: &Metadata<'_>| !is_terminal || !HIDDEN_IN_TERMINAL.contains(&m.target());
-    // The macros compare their level with this one first. With a higher one, each of h2's many traces would cost a further check.
+    // The macros compare their level with this one first. With a higher one, each of h2's many traces would
+    // cost a further check.
     let level_max = Layer::<Registry>::max_level_hint(&filter).unwrap_or(LevelFilter::TRACE);
     let builder = tracing_subscriber::fmt()
         .with_max_level(level_max)

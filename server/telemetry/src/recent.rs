@@ -140,7 +140,8 @@ impl RecentActivity {
         }
     }
 
-    /// The transactions of all nodes, newest first, their hot keys and their watchers. `me` and `watchers` are this node's.
+    /// The transactions of all nodes, newest first, their hot keys and their watchers. `me` and `watchers`
+    /// are this node's.
     pub fn json(&self, me: &Node, watchers: Watchers, may_see: NameFilter<'_>) -> Json {
         let own_report = self.report(u64::MAX, watchers, may_see);
         let inner = self.inner.lock();

@@ -107,7 +107,8 @@ fn per_second(count: u64, sample: &Sample) -> f64 {
 }
 
 impl MetricsHistory {
-    /// Whether a dashboard has recently asked for the rates or the time series, which need current samples of all nodes.
+    /// Whether a dashboard has recently asked for the rates or the time series, which need current samples of
+    /// all nodes.
     pub fn is_viewed(&self) -> bool {
         self.viewed_at.lock().is_some_and(|at| at.age() < VIEWED_MILLISECONDS)
     }
@@ -183,8 +184,8 @@ impl MetricsHistory {
         let all = self.samples.lock();
         let span = u64::try_from(SAMPLE_INTERVAL.as_millis()).unwrap_or(5000);
         let chosen = || all.iter().filter(|(id, _)| node.is_none_or(|n| n == id.as_str())).map(|(_, n)| n);
-        // Other nodes' samples arrive late. A bucket that lacks a node that is still reporting would look like a
-        // drop, so the series ends before it.
+        // Other nodes' samples arrive late. A bucket that lacks a node that is still reporting would look
+        // like a drop, so the series ends before it.
         let now = Moment::now();
         let reporting_since = now.before(4 * span);
         let latest = chosen().filter_map(|n| n.samples.back()).map(|(taken, _)| *taken);

@@ -19,7 +19,8 @@ use core::ops::Bound;
 const UNKNOWN_LEASE_TTL_S: u64 = 60;
 
 impl Collection {
-    /// For a full backup: the stored keys after `after`, each with its state at `revision`, or `None` if it did not exist then.
+    /// For a full backup: the stored keys after `after`, each with its state at `revision`, or `None` if it
+    /// did not exist then.
     pub(crate) fn items_after(
         &self,
         after: Option<&Key>,
@@ -30,8 +31,9 @@ impl Collection {
         histories.map(move |(key, history)| (key, history.live_at(revision).map(|version| version.item(key))))
     }
 
-    /// For an incremental backup: the keys after `after`, each with its last version or tombstone up to `revision`. Subtrees
-    /// without a change since the revision `floor` are skipped, so the caller still gets some unchanged keys.
+    /// For an incremental backup: the keys after `after`, each with its last version or tombstone up to
+    /// `revision`. Subtrees without a change since the revision `floor` are skipped, so the caller still gets
+    /// some unchanged keys.
     pub(crate) fn versions_newer(
         &self,
         after: Option<&Key>,
@@ -47,7 +49,8 @@ impl Collection {
         self.compacted = revision;
     }
 
-    /// Makes all loaded keys count as modified at `revision`, so that no condition on a revision from before the restore holds.
+    /// Makes all loaded keys count as modified at `revision`, so that no condition on a revision from before
+    /// the restore holds.
     pub(crate) fn set_mod_revisions(&mut self, revision: Index) {
         self.histories.restored_at = revision;
     }
@@ -65,8 +68,8 @@ impl Collection {
             return;
         }
         let version = KeyVersion {
-            // A watch can start at the current revision, and would miss a key that was modified there or later without an
-            // event. So the key's revision is capped just below it.
+            // A watch can start at the current revision, and would miss a key that was modified there or
+            // later without an event. So the key's revision is capped just below it.
             mod_revision: item.mod_revision.min(self.revision.saturating_sub(1)),
             create_revision: item.create_revision,
             version: item.version,
@@ -85,9 +88,10 @@ impl Collection {
         self.histories.push(&item.key, |_, _| version);
     }
 
-    /// Keeps the clients' locks across a restore. As in etcd, a client holds or awaits a lock by a key `NAME/LEASE` that is
-    /// attached to its lease. This copies such keys and their leases from `former`, the collection that is being replaced. It
-    /// then marks each lease as revived that `former` lacks, or that is revived there too.
+    /// Keeps the clients' locks across a restore. As in etcd, a client holds or awaits a lock by a key
+    /// `NAME/LEASE` that is attached to its lease. This copies such keys and their leases from `former`, the
+    /// collection that is being replaced. It then marks each lease as revived that `former` lacks, or that is
+    /// revived there too.
     pub(crate) fn take_over_locks(&mut self, former: &Collection) {
         for (id, key) in &former.attachments {
             if id.lock_name(key.as_bytes()).is_some()
@@ -100,7 +104,8 @@ impl Collection {
         }
         for (id, lease) in &mut self.leases {
             if former.lease(*id).is_none_or(Lease::is_revived) {
-                // `granted` is normally the index of the entry that granted the lease. `REVIVED` is an index that no entry has.
+                // `granted` is normally the index of the entry that granted the lease. `REVIVED` is an index
+                // that no entry has.
                 lease.granted = REVIVED;
             }
         }
@@ -108,8 +113,8 @@ impl Collection {
 
     /// Returns a lease, which is created if it is missing, or `None` for `LeaseId::NONE`.
     fn lease_for_loading(&mut self, lease: LeaseId) -> Option<&mut Lease> {
-        // `Collection::new` sets `compacted` above `revision`, so that even the current revision counts as compacted. Every
-        // loaded key and lease passes here, so this is where that revision becomes readable.
+        // `Collection::new` sets `compacted` above `revision`, so that even the current revision counts as
+        // compacted. Every loaded key and lease passes here, so this is where that revision becomes readable.
         self.compacted = self.revision;
         if lease == LeaseId::NONE {
             return None;

@@ -29,8 +29,8 @@ pub enum CompareOperand {
     Lease(i64),
     /// The key's value, compared bytewise. The comparison is always false for a missing key.
     Value(Value),
-    /// Like `Value`, for an operand that a client has given as text. It also equals the value of another type that is written
-    /// as this text. For example, the text `7` equals both the string "7" and the integer 7.
+    /// Like `Value`, for an operand that a client has given as text. It also equals the value of another type
+    /// that is written as this text. For example, the text `7` equals both the string "7" and the integer 7.
     Text {
         /// The text.
         text: Value,
@@ -117,8 +117,8 @@ impl Compare {
         self.relation.holds(order)
     }
 
-    /// The bound of a comparison `mod_revision < bound`, which asks that no key has changed since. Clients ask that of prefixes
-    /// of any size, so it must not need a scan.
+    /// The bound of a comparison `mod_revision < bound`, which asks that no key has changed since. Clients
+    /// ask that of prefixes of any size, so it must not need a scan.
     fn unchanged_since(&self) -> Option<Index> {
         let CompareOperand::ModRevision(bound) = self.target else { return None };
         if self.relation != Relation::Less {

@@ -26,7 +26,8 @@ enum CompareProgress {
 }
 
 impl Txn {
-    /// Its comparisons without those of nested transactions, each with its note. Notes are stored as extra items of `compares`.
+    /// Its comparisons without those of nested transactions, each with its note. Notes are stored as extra
+    /// items of `compares`.
     pub(super) fn noted_compares(&self) -> impl Iterator<Item = (&Compare, Option<&CompareNote>)> {
         CompareNote::read(&self.compares)
     }
@@ -50,15 +51,16 @@ impl Txn {
 }
 
 impl Collection {
-    /// Runs one slice: checks a transaction's comparisons of ranges until `work_bytes` is used up, and notes how far they hold.
-    /// Returns whether the check is complete, so that it is known which branches the transaction and its nested ones would take
-    /// now.
+    /// Runs one slice: checks a transaction's comparisons of ranges until `work_bytes` is used up, and notes
+    /// how far they hold. Returns whether the check is complete, so that it is known which branches the
+    /// transaction and its nested ones would take now.
     pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
         let mut compares = Vec::new();
         let mut progress = CompareProgress::AllHold;
         for (compare, note) in txn.noted_compares() {
             let mut note = self.note_to_continue(compare, note);
-            // After a failure or the end of the work, the remaining comparisons are only copied with their notes.
+            // After a failure or the end of the work, the remaining comparisons are only copied with their
+            // notes.
             if progress == CompareProgress::AllHold {
                 let is_known = match &mut note {
                     Some(note) => self.advance(compare, note, work_bytes),
@@ -70,8 +72,9 @@ impl Collection {
                     progress = CompareProgress::OneFailed;
                 }
             }
-            // `holds` has just checked the keys that changed since the note's revision, so the note moves up to the current
-            // one. Otherwise each slice would visit all keys that have changed since the first slice.
+            // `holds` has just checked the keys that changed since the note's revision, so the note moves up
+            // to the current one. Otherwise each slice would visit all keys that have changed since the first
+            // slice.
             if progress == CompareProgress::AllHold
                 && let Some(note) = &mut note
             {
@@ -109,12 +112,13 @@ impl Collection {
         Some(CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) })
     }
 
-    /// Checks further keys, and moves the note past them. Returns true if it has reached the end of the range or a key that
-    /// violates the comparison, and false if the work has run out first.
+    /// Checks further keys, and moves the note past them. Returns true if it has reached the end of the range
+    /// or a key that violates the comparison, and false if the work has run out first.
     fn advance(&self, compare: &Compare, note: &mut CompareNote, work_bytes: &mut usize) -> bool {
         let Some(from) = note.rest.take() else { return true };
         for (key, version) in self.versions_at(&KeyRange { from, ..compare.span.clone() }, Index::MAX) {
-            // `None` is a deleted key whose history is still stored. It is not in the range, but visiting it costs work.
+            // `None` is a deleted key whose history is still stored. It is not in the range, but visiting it
+            // costs work.
             let is_violated = version.is_some() && !compare.holds_for(version);
             if is_violated || *work_bytes == 0 {
                 note.rest = Some(key.clone());

@@ -7,7 +7,8 @@ use crate::change::{ChangeRefusal, Condition};
 
 /// The revision that must have last modified the key, if there is a condition.
 ///
-/// A missing key has revision 0, so `Version(0)` means "absent" here. Outside collections, a missing key fails every `Version`.
+/// A missing key has revision 0, so `Version(0)` means "absent" here. Outside collections, a missing key
+/// fails every `Version`.
 pub fn expected_revision(condition: Condition) -> Option<u64> {
     match condition {
         Condition::Always => None,

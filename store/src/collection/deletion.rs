@@ -21,7 +21,8 @@ use super::{Collection, IMMEDIATE_KEYS_MAX, KeyRange, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 
-/// The number of deferred deletions at which a leader pauses further ones, because each read of a key checks all of them.
+/// The number of deferred deletions at which a leader pauses further ones, because each read of a key checks
+/// all of them.
 const DELETIONS_MAX: usize = 16;
 
 impl Collection {
@@ -53,8 +54,8 @@ impl Collection {
                 first_keys.push(key.clone());
             }
         }
-        // `pending.index` is the revision that is being written. If one of the keys has it already, the same transaction both
-        // writes and deletes that key, which is an internal error.
+        // `pending.index` is the revision that is being written. If one of the keys has it already, the same
+        // transaction both writes and deletes that key, which is an internal error.
         if newest_revision >= pending.index {
             self.violate("a key changed twice in one revision");
         } else if totals.keys <= IMMEDIATE_KEYS_MAX {
@@ -65,8 +66,8 @@ impl Collection {
         totals.keys
     }
 
-    /// Deletes `keys`, but stores only the tombstone of the lowest one, `first`. `totals` has the number and the size of all of
-    /// them.
+    /// Deletes `keys`, but stores only the tombstone of the lowest one, `first`. `totals` has the number and
+    /// the size of all of them.
     pub(super) fn defer_deletion(
         &mut self,
         pending: &mut PendingRevision<'_>,
@@ -74,7 +75,8 @@ impl Collection {
         first: Key,
         totals: KeyTotals,
     ) {
-        // `self.stored` totals the keys whose last stored version has a value, so it falls by just the totals of `first`.
+        // `self.stored` totals the keys whose last stored version has a value, so it falls by just the totals
+        // of `first`.
         let stored_before = self.stored;
         // This puts the revision into the log of revisions (invariant 2).
         self.delete(pending, &first);
@@ -105,8 +107,9 @@ impl Collection {
             for key in &keys {
                 self.store_tombstone(key, observer);
             }
-            // `store_tombstone` removes a deletion from the list when it stores its last tombstone. Each deletion has its own
-            // `tombstone`, so this one is done if the list is now empty, or begins with a different one.
+            // `store_tombstone` removes a deletion from the list when it stores its last tombstone. Each
+            // deletion has its own `tombstone`, so this one is done if the list is now empty, or begins with
+            // a different one.
             let Some(unfinished) = self.histories.deletions.first_mut() else { continue };
             if unfinished.tombstone != tombstone {
                 continue;
@@ -114,7 +117,8 @@ impl Collection {
             if let Some(next) = next_slice {
                 unfinished.next = next;
             } else {
-                // It still counts keys without a tombstone, but none is left to find. Dropping it keeps the loop finite.
+                // It still counts keys without a tombstone, but none is left to find. Dropping it keeps the
+                // loop finite.
                 self.histories.deletions.remove(0);
                 self.violate("a deletion has fewer keys than it counted");
             }

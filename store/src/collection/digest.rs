@@ -13,7 +13,8 @@ use super::{Collection, LeaseId};
 use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
 use core::ops::Bound;
 
-/// The number by which a cursor names a lease. It is unsigned, and flipping the sign bit keeps the order of the IDs.
+/// The number by which a cursor names a lease. It is unsigned, and flipping the sign bit keeps the order of
+/// the IDs.
 fn number_of(lease: LeaseId) -> u64 {
     (lease.0 ^ i64::MIN).cast_unsigned()
 }
@@ -42,7 +43,8 @@ impl Collection {
     pub(crate) fn digest_leases(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (id, lease) in self.leases.range(lease_of(from.id[0])..) {
             let fields = [lease.granted, lease.ttl_s, lease.remaining_ms.unwrap_or(u64::MAX), 1];
-            // The fourth field marks a lease that ends with its keys. Earlier releases hash only the first three.
+            // The fourth field marks a lease that ends with its keys. Earlier releases hash only the first
+            // three.
             let fields = if lease.ends_with_keys { &fields } else { &fields[..3] };
             to.item(b"", [number_of(*id), 0, 0], fields, b"")?;
         }
@@ -52,8 +54,8 @@ impl Collection {
     /// Writes, for each key, its version at the compaction revision and every later one.
     pub(crate) fn digest_versions(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (key, history) in self.histories.iter_from(Bound::Included(&from.key)) {
-            // Replicas free the compacted versions at different times, and also a tombstone at the compaction revision. So a
-            // key that is absent at that revision starts with the next one.
+            // Replicas free the compacted versions at different times, and also a tombstone at the compaction
+            // revision. So a key that is absent at that revision starts with the next one.
             let mut first_revision = match history.live_at(self.compacted) {
                 Some(version) => version.mod_revision,
                 None => self.compacted.saturating_add(1),

@@ -37,10 +37,11 @@ pub struct LargeRevision {
 type EventPlace = (u32, Key);
 
 impl Collection {
-    /// One part of the keys that a revision has changed, from a place on, and the place at which the next part begins, if any.
+    /// One part of the keys that a revision has changed, from a place on, and the place at which the next
+    /// part begins, if any.
     ///
-    /// A part ends before it exceeds `bytes_max` or `EVENTS_MAX` keys. It is empty while some of the revision's tombstones are
-    /// not stored, and the caller has to ask again.
+    /// A part ends before it exceeds `bytes_max` or `EVENTS_MAX` keys. It is empty while some of the
+    /// revision's tombstones are not stored, and the caller has to ask again.
     ///
     /// Returns `None` if the revision is compacted or has changed nothing.
     pub fn revision_part(
@@ -90,8 +91,8 @@ impl Collection {
             && let Some(first) = changes.next()
         {
             let revision = first.revision;
-            // This saves the count in `is_large` for the usual revision with one change. During a big deletion it does not apply,
-            // because that may have stored only its first tombstone.
+            // This saves the count in `is_large` for the usual revision with one change. During a big
+            // deletion it does not apply, because that may have stored only its first tombstone.
             let is_single = !self.is_deleting() && changes.peek().is_none_or(|next| next.revision > revision);
             if !is_single && self.is_large(revision) {
                 break;
@@ -127,12 +128,14 @@ impl Collection {
         self.changes.last().is_some_and(|last| last.revision == revision)
     }
 
-    /// Whether a revision has to be read in slices: it has many events, or tombstones that are not stored yet.
+    /// Whether a revision has to be read in slices: it has many events, or tombstones that are not stored
+    /// yet.
     fn is_large(&self, revision: Index) -> bool {
         self.histories.unstored_at(revision) > 0 || self.changes.count(revision) > EVENTS_MAX
     }
 
-    /// The event of a change. `include_previous` adds the key's version before it, unless that is a tombstone.
+    /// The event of a change. `include_previous` adds the key's version before it, unless that is a
+    /// tombstone.
     fn event(&self, change: &ChangedKey, include_previous: bool) -> Option<KeyEvent> {
         let (version, before) = self.histories.get(&change.key)?.at(change.revision)?;
         let previous = before.filter(|v| include_previous && v.value.is_some());
@@ -142,7 +145,8 @@ impl Collection {
     /// Begins to read the first revision after `after`, if it is too large for [`Collection::changes`].
     pub fn large_revision_after(&self, after: Index) -> Option<LargeRevision> {
         let first = self.changes.since(after.saturating_add(1)).next()?;
-        // The method `changes` handles both cases: it reports a compacted start as an error, and reads a small revision.
+        // The method `changes` handles both cases: it reports a compacted start as an error, and reads a
+        // small revision.
         if after + 1 < self.compacted || !self.is_large(first.revision) {
             return None;
         }
@@ -153,8 +157,8 @@ impl Collection {
         })
     }
 
-    /// Reads up to `steps` further events of a large revision, and subtracts their number from `steps`. It reads none until all
-    /// its tombstones are stored. Returns whether the revision is complete.
+    /// Reads up to `steps` further events of a large revision, and subtracts their number from `steps`. It
+    /// reads none until all its tombstones are stored. Returns whether the revision is complete.
     pub fn read_events(
         &self,
         large: &mut LargeRevision,

@@ -24,8 +24,8 @@ const OUT_OF_ORDER: &str = "a snapshot has a key whose revisions are out of orde
 #[derive(Debug, Default)]
 pub(crate) struct IncomingCollection {
     collection: Collection,
-    /// The compaction revision, once the sender has announced it. The log of revisions has every version from there on. Of the
-    /// other versions, it has only tombstones and those that replace an earlier version.
+    /// The compaction revision, once the sender has announced it. The log of revisions has every version from
+    /// there on. Of the other versions, it has only tombstones and those that replace an earlier version.
     logged_from: Option<Index>,
     /// The totals of the keys whose leases have not arrived yet, by lease.
     unclaimed: BTreeMap<LeaseId, KeyTotals>,
@@ -141,8 +141,8 @@ impl IncomingCollection {
         }
     }
 
-    /// Completes the log of revisions from the compaction revision on. This visits all keys that have arrived so far, so
-    /// senders announce that revision early for a large collection.
+    /// Completes the log of revisions from the compaction revision on. This visits all keys that have arrived
+    /// so far, so senders announce that revision early for a large collection.
     pub(crate) fn set_compacted(&mut self, compacted: Index) {
         if self.logged_from.is_some_and(|first| first <= compacted) {
             return;

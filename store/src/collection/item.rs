@@ -16,15 +16,16 @@ impl LeaseId {
     /// The upper 16 bits of the ID of a TTL lease. `formats::lease_ids` defines the others.
     pub const TTL_MARK: u64 = 0x7e57 << 48;
 
-    /// Whether the lease only gives keys a TTL. It has a time of expiry, as a plain key has, so its time also passes during an
-    /// outage and in a backup.
+    /// Whether the lease only gives keys a TTL. It has a time of expiry, as a plain key has, so its time also
+    /// passes during an outage and in a backup.
     #[inline]
     pub fn is_for_ttl(self) -> bool {
         self.0.cast_unsigned() >> 48 == LeaseId::TTL_MARK >> 48
     }
 
-    /// The name of the lock that `key` holds or waits for, if it is a lock key of this lease. As in etcd's lock recipe, such a
-    /// key is `NAME/LEASE` with the lease ID in hex: for the lease 255, `jobs/ff` gives `jobs`.
+    /// The name of the lock that `key` holds or waits for, if it is a lock key of this lease. As in etcd's
+    /// lock recipe, such a key is `NAME/LEASE` with the lease ID in hex: for the lease 255, `jobs/ff` gives
+    /// `jobs`.
     pub fn lock_name(self, key: &[u8]) -> Option<&str> {
         if self == LeaseId::NONE {
             return None;
@@ -55,7 +56,8 @@ pub struct CollectionItem {
 }
 
 impl CollectionItem {
-    /// Approximate size on the wire. The limits of logged transactions are defined by it, so it never changes.
+    /// Approximate size on the wire. The limits of logged transactions are defined by it, so it never
+    /// changes.
     pub fn size_bytes(&self) -> usize {
         ITEM_BYTES + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
     }
@@ -133,7 +135,8 @@ impl KeyRange {
 
     /// All keys with this prefix.
     pub fn prefix(prefix: &[u8]) -> KeyRange {
-        // The end is the prefix plus one: "ab" ends before "ac". A last byte of 0xff carries over to the one before it.
+        // The end is the prefix plus one: "ab" ends before "ac". A last byte of 0xff carries over to the one
+        // before it.
         let mut end = prefix.to_vec();
         while end.last() == Some(&0xff) {
             end.pop();
@@ -153,7 +156,8 @@ impl KeyRange {
         *key >= self.from && self.reaches(key)
     }
 
-    /// Like [`KeyRange::contains`], but checks only the upper bound. The caller knows that `key` is not before `from`.
+    /// Like [`KeyRange::contains`], but checks only the upper bound. The caller knows that `key` is not
+    /// before `from`.
     #[inline]
     pub fn reaches(&self, key: &Key) -> bool {
         match &self.until {

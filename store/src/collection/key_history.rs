@@ -24,12 +24,12 @@ use serde::{Deserialize, Serialize};
 
 /// The memory that is accounted for a version, excluding its value.
 pub(super) const VERSION_BYTES: usize = 48;
-/// Marks a *joint* revision, whose transaction also wrote keys outside the collection. It is a bit of [`KeyVersion::sub_revision`],
-/// so that it takes no memory, and travels in snapshots with the versions.
+/// Marks a *joint* revision, whose transaction also wrote keys outside the collection. It is a bit of
+/// [`KeyVersion::sub_revision`], so that it takes no memory, and travels in snapshots with the versions.
 pub(super) const JOINT_BIT: u32 = 1 << 31;
 
-/// The state of a key as written by one revision. `V` is its value: owned, borrowed (`VersionRef`), or `()` in the map, which
-/// stores values apart from these fields.
+/// The state of a key as written by one revision. `V` is its value: owned, borrowed (`VersionRef`), or `()`
+/// in the map, which stores values apart from these fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyVersion<V = Option<Value>> {
     /// The revision that wrote this version.
@@ -195,9 +195,11 @@ impl Deletion {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyHistory<'a> {
     stored: Stored<'a, KeyVersion<()>>,
-    /// The tombstone that a deferred deletion still owes this key. It counts as a version after those in `stored`.
+    /// The tombstone that a deferred deletion still owes this key. It counts as a version after those in
+    /// `stored`.
     unstored: Option<&'a KeyVersion<()>>,
-    /// The revision of the collection's last restore from a backup. Older versions are shown with this revision.
+    /// The revision of the collection's last restore from a backup. Older versions are shown with this
+    /// revision.
     restored_at: Index,
 }
 
@@ -236,7 +238,8 @@ impl<'a> KeyHistory<'a> {
         if self.version(0).mod_revision >= revision {
             return 0;
         }
-        // `revision` is above `restored_at` here, so a restore does not affect the comparison of the stored revisions with it.
+        // `revision` is above `restored_at` here, so a restore does not affect the comparison of the stored
+        // revisions with it.
         let stored = 1 + self.stored.newer.partition_point(|(fields, _)| fields.mod_revision < revision);
         let is_tombstone_before = self.unstored.is_some_and(|tombstone| tombstone.mod_revision < revision);
         stored + usize::from(is_tombstone_before)
@@ -261,7 +264,8 @@ impl<'a> KeyHistory<'a> {
         if last.mod_revision <= revision {
             return Some(last);
         }
-        // Each watch event asks for the version before the last, so that one is tried before the binary search.
+        // Each watch event asks for the version before the last, so that one is tried before the binary
+        // search.
         let previous = self.version(self.len().checked_sub(2)?);
         if previous.mod_revision <= revision {
             return Some(previous);
@@ -320,8 +324,8 @@ impl Histories {
         self.map.len()
     }
 
-    /// Lets `heap` move the allocations of the keys from `from` on, to empty sparse pages of memory. Returns the key at which to
-    /// continue, if `heap` has run out of its budget.
+    /// Lets `heap` move the allocations of the keys from `from` on, to empty sparse pages of memory. Returns
+    /// the key at which to continue, if `heap` has run out of its budget.
     pub(super) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.map.defragment(from, heap)
     }
@@ -352,7 +356,8 @@ impl Histories {
         self.map.get(key).map(|stored| self.history(stored))
     }
 
-    /// A scan of the map's entries in a range. They are as stored, so `history` has to be applied to get what reads see.
+    /// A scan of the map's entries in a range. They are as stored, so `history` has to be applied to get what
+    /// reads see.
     pub(super) fn cursor(&self, span: &KeyRange) -> Cursor<'_, KeyVersion<()>> {
         match &span.until {
             RangeEnd::SingleKey => self.map.only(&span.from),
@@ -368,15 +373,15 @@ impl Histories {
         self.map.iter_from(start).map(|stored| (stored.key, self.history(stored)))
     }
 
-    /// The keys after `after` that have changed since the revision `floor`, or all of them without a `floor`. It may return
-    /// unchanged keys too.
+    /// The keys after `after` that have changed since the revision `floor`, or all of them without a `floor`.
+    /// It may return unchanged keys too.
     pub(super) fn iter_newer(
         &self,
         after: Option<&Key>,
         floor: Option<Index>,
     ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
-        // The map skips subtrees by their newest stored revision. That would miss the keys that a restore or a deferred
-        // deletion has changed after `floor`, so then nothing is skipped.
+        // The map skips subtrees by their newest stored revision. That would miss the keys that a restore or
+        // a deferred deletion has changed after `floor`, so then nothing is skipped.
         let can_skip = floor.is_some_and(|floor| {
             self.restored_at <= floor
                 && self.deletions.iter().all(|deletion| deletion.tombstone.mod_revision <= floor)
@@ -396,15 +401,16 @@ impl Histories {
         self.deletions.iter().filter(|d| d.tombstone.mod_revision == revision).map(|d| d.left.keys).sum()
     }
 
-    /// The totals of a lease's keys that deferred deletions of ranges have deleted. The lease itself still counts them, until
-    /// their tombstones are stored. It was granted at the index `granted`.
+    /// The totals of a lease's keys that deferred deletions of ranges have deleted. The lease itself still
+    /// counts them, until their tombstones are stored. It was granted at the index `granted`.
     pub(super) fn in_deleted_ranges(&self, lease: LeaseId, granted: Index) -> KeyTotals {
         let mut totals = KeyTotals::default();
         // A deletion from before the grant cannot have taken any of its keys.
         for deletion in self.deletions.iter().filter(|d| d.tombstone.mod_revision > granted) {
             let DeletedKeys::Range(span) = &deletion.keys else { continue };
             let mut cursor = self.cursor(span);
-            // A key that lacks its tombstone is still live in the map, so subtrees without live keys are skipped.
+            // A key that lacks its tombstone is still live in the map, so subtrees without live keys are
+            // skipped.
             while let Some(passed) = cursor.step(Direction::Ascending, &|summary| summary.live == 0) {
                 let Passed::Entry(stored) = passed else { continue };
                 let (last, value) = stored.last();
@@ -417,8 +423,8 @@ impl Histories {
         totals
     }
 
-    /// Returns the tombstone that a deferred deletion owes this key, if any, which the caller must then store. The deletion no
-    /// longer counts the key, and ends with its last one.
+    /// Returns the tombstone that a deferred deletion owes this key, if any, which the caller must then
+    /// store. The deletion no longer counts the key, and ends with its last one.
     pub(super) fn take_tombstone(&mut self, key: &Key) -> Option<KeyVersion<()>> {
         let stored = self.map.get(key)?;
         let position = self.deletions.iter().position(|deletion| deletion.selects(stored))?;
@@ -432,8 +438,8 @@ impl Histories {
         Some(tombstone)
     }
 
-    /// Appends the version that `build` returns. `build` gets the key and its last stored version, if any. For a known key, it
-    /// gets the map's own copy, so that clones of the key share those bytes.
+    /// Appends the version that `build` returns. `build` gets the key and its last stored version, if any.
+    /// For a known key, it gets the map's own copy, so that clones of the key share those bytes.
     pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(&Key, Option<VersionRef<'_>>) -> KeyVersion) {
         self.map.push(key, |stored| {
             let last = stored
@@ -452,7 +458,8 @@ impl Histories {
     /// Drops a key's versions that are not visible at `revision` or later.
     pub(super) fn purge(&mut self, key: &Key, revision: Index) -> PurgedVersions {
         let Some(history) = self.get(key) else { return PurgedVersions::default() };
-        // Most calls find the key purged already, so a scan from the oldest version ends sooner than a binary search would.
+        // Most calls find the key purged already, so a scan from the oldest version ends sooner than a binary
+        // search would.
         let up_to_revision = history.since(0).take_while(|v| v.mod_revision <= revision);
         // `seen` is the version that a read at `revision` sees. All older ones are dropped.
         let Some((older_count, seen)) = up_to_revision.enumerate().last() else {
@@ -465,8 +472,8 @@ impl Histories {
         PurgedVersions { bytes: self.drop_oldest(key, count), is_key_gone }
     }
 
-    /// Drops a key's versions that were replaced before `revision`, and returns their bytes. Unlike `purge`, it always keeps the
-    /// last version, even a tombstone.
+    /// Drops a key's versions that were replaced before `revision`, and returns their bytes. Unlike `purge`,
+    /// it always keeps the last version, even a tombstone.
     pub(super) fn drop_replaced_before(&mut self, key: &Key, revision: Index) -> usize {
         let successors = self.get(key).into_iter().flat_map(|history| history.since(0).skip(1));
         let replaced = successors.take_while(|next| next.mod_revision < revision).count();

@@ -4,8 +4,8 @@
 use super::key_history::KeyTotals;
 use crate::record::Index;
 
-/// The value of [`Lease::granted`] for a *revived* lease: one that had ended, and that a restore from a backup has brought back.
-/// No log entry has this index.
+/// The value of [`Lease::granted`] for a *revived* lease: one that had ended, and that a restore from a
+/// backup has brought back. No log entry has this index.
 pub(super) const REVIVED: Index = 0;
 
 /// A lease.
@@ -15,12 +15,13 @@ pub struct Lease {
     pub granted: Index,
     /// The lease expires if it is not renewed for this long.
     pub ttl_s: u64,
-    /// The remaining time as last written to the log. `None` if it never was, or if the lease was renewed since.
+    /// The remaining time as last written to the log. `None` if it never was, or if the lease was renewed
+    /// since.
     pub remaining_ms: Option<u64>,
     /// Whether it also ends when a transaction takes its last key away.
     pub ends_with_keys: bool,
-    /// The number and size of its keys. A large deletion of a range takes effect at once, but stores the deletion of each key
-    /// later. Until then, those keys still count here.
+    /// The number and size of its keys. A large deletion of a range takes effect at once, but stores the
+    /// deletion of each key later. Until then, those keys still count here.
     pub(super) attached: KeyTotals,
 }
 
@@ -29,8 +30,8 @@ impl Lease {
         Lease { granted, ttl_s, remaining_ms, ends_with_keys: false, attached: KeyTotals::default() }
     }
 
-    /// Whether it had ended, and a restore of its collection has brought it back. It keeps its keys, but a commit that requires
-    /// this lease is refused.
+    /// Whether it had ended, and a restore of its collection has brought it back. It keeps its keys, but a
+    /// commit that requires this lease is refused.
     pub fn is_revived(&self) -> bool {
         self.granted == REVIVED
     }

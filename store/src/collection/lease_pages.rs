@@ -20,8 +20,9 @@ use std::collections::VecDeque;
 
 /// The length of a full page of leases, or of the keys of one.
 pub const LEASE_PAGE_LEN: usize = if cfg!(test) { 4 } else { 8192 };
-/// With fewer leases, a collection keeps no record of those that end, because one page has them all. The limit is below a
-/// page, so that the record survives if a list of just over one page loses some leases while it is read.
+/// With fewer leases, a collection keeps no record of those that end, because one page has them all. The
+/// limit is below a page, so that the record survives if a list of just over one page loses some leases while
+/// it is read.
 const LEASES_MIN: usize = LEASE_PAGE_LEN * 7 / 8;
 /// The most changes that one page searches for keys that have left their lease.
 const CHANGES_MAX: usize = 8 * LEASE_PAGE_LEN;
@@ -34,7 +35,8 @@ struct EndedLease {
     ended: Index,
 }
 
-/// The leases that ended last, while a collection has many. Each replica keeps its own, and snapshots leave them out.
+/// The leases that ended last, while a collection has many. Each replica keeps its own, and snapshots leave
+/// them out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EndedLeases(VecDeque<EndedLease>);
 
@@ -47,15 +49,16 @@ impl EndedLeases {
 
 /// Completes a page with the items that were removed since the reader's instant.
 ///
-/// `page` has the surviving items that follow `after`. One of the `candidates` is added if it falls into the range of the page,
-/// and `has_existed` says that it existed at that instant.
+/// `page` has the surviving items that follow `after`. One of the `candidates` is added if it falls into the
+/// range of the page, and `has_existed` says that it existed at that instant.
 fn add_removed<T: Ord + Clone>(
     mut page: Vec<T>,
     after: Option<T>,
     candidates: impl Iterator<Item = T>,
     has_existed: impl Fn(&T) -> bool,
 ) -> Vec<T> {
-    // A full page ends at its last item, and later candidates belong to the next one. A shorter page is the last.
+    // A full page ends at its last item, and later candidates belong to the next one. A shorter page is the
+    // last.
     let last = page.get(LEASE_PAGE_LEN - 1).cloned();
     let is_within = |item: &T| Some(item) > after.as_ref() && last.as_ref().is_none_or(|last| item < last);
     page.extend(candidates.filter(|item| is_within(item) && has_existed(item)));
@@ -67,7 +70,8 @@ fn add_removed<T: Ord + Clone>(
 }
 
 impl Collection {
-    /// Remembers a lease that has ended, for readers that are still listing the leases. Keeps the last `LEASE_PAGE_LEN` of them.
+    /// Remembers a lease that has ended, for readers that are still listing the leases. Keeps the last
+    /// `LEASE_PAGE_LEN` of them.
     pub(super) fn record_ended_lease(&mut self, id: LeaseId, granted: Index, ended: Index) {
         let recent = &mut self.ended_leases.0;
         if self.leases.len() < LEASES_MIN {
@@ -81,7 +85,8 @@ impl Collection {
         recent.push_back(EndedLease { id, granted, ended });
     }
 
-    /// A page of the leases that existed after the log entry with the version `index`, which this replica has applied.
+    /// A page of the leases that existed after the log entry with the version `index`, which this replica has
+    /// applied.
     pub fn leases_at(&self, index: Index, after: Option<LeaseId>) -> Vec<LeaseId> {
         let surviving = self.leases_after(after).filter(|(_, lease)| lease.granted <= index);
         let ended = self.ended_leases.0.iter().filter(|lease| (lease.granted..lease.ended).contains(&index));
@@ -107,8 +112,8 @@ impl Collection {
     /// The number of a lease's keys.
     pub fn lease_key_count(&self, id: LeaseId) -> usize {
         let Some(lease) = self.lease(id) else { return 0 };
-        // A large deletion of a range takes effect at once, but stores the deletion of each key later. Until then, `attached`
-        // still counts those keys.
+        // A large deletion of a range takes effect at once, but stores the deletion of each key later. Until
+        // then, `attached` still counts those keys.
         let deleted = self.histories.in_deleted_ranges(id, lease.granted);
         lease.attached.without(deleted).keys
     }

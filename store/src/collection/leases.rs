@@ -66,7 +66,8 @@ impl Collection {
         }
     }
 
-    /// Records the time that a lease has left, if it still exists, so that a new leader need not start its whole TTL again.
+    /// Records the time that a lease has left, if it still exists, so that a new leader need not start its
+    /// whole TTL again.
     pub(crate) fn checkpoint_lease(&mut self, id: LeaseId, granted: Index, remaining_ms: Option<u64>) {
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.granted == granted
@@ -75,8 +76,8 @@ impl Collection {
         }
     }
 
-    /// A lease can be granted so that it ends with its last key. This ends those that have lost their last key in the revision
-    /// being written. `left_leases` lists the ones that have lost any.
+    /// A lease can be granted so that it ends with its last key. This ends those that have lost their last
+    /// key in the revision being written. `left_leases` lists the ones that have lost any.
     pub(super) fn end_abandoned_leases(&mut self, pending: &mut PendingRevision<'_>) {
         for id in core::mem::take(&mut pending.left_leases) {
             if self.lease_keys(id, Key::new(b"")).next().is_none() {
@@ -105,8 +106,8 @@ impl Collection {
         } else {
             let first = self.lease_keys(id, Key::new(b"")).next().cloned();
             if let Some(first) = first {
-                // `totals` counts what this deletion removes. Keys that an earlier deferred deletion of a range has removed
-                // still count as attached, and must not be counted twice.
+                // `totals` counts what this deletion removes. Keys that an earlier deferred deletion of a
+                // range has removed still count as attached, and must not be counted twice.
                 let totals = lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted));
                 self.defer_deletion(&mut pending, DeletedKeys::Lease(id), first, totals);
             }

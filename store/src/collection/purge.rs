@@ -22,8 +22,8 @@ use crate::record::Index;
 /// Key changes that one log entry purges, rounded up to a whole revision.
 pub(super) const PURGE_BATCH_MAX: usize = 2000;
 
-/// A history with at least this many changes in at most `BULK_REVISIONS_MAX` revisions may end with a bulk deletion that was
-/// spread over several revisions.
+/// A history with at least this many changes in at most `BULK_REVISIONS_MAX` revisions may end with a bulk
+/// deletion that was spread over several revisions.
 const BULK_CHANGES_MIN: usize = 10_000;
 const BULK_REVISIONS_MAX: usize = 64;
 
@@ -32,21 +32,22 @@ const BULK_REVISIONS_MAX: usize = 64;
 pub(super) struct Purge {
     /// The revisions before this one are purged.
     before: Index,
-    /// The collection's `compacted` at the time of the purge, which is the oldest readable revision. Each key keeps the version
-    /// that a read at that revision sees.
+    /// The collection's `compacted` at the time of the purge, which is the oldest readable revision. Each key
+    /// keeps the version that a read at that revision sees.
     compacted: Index,
 }
 
 impl Collection {
-    /// Compacts the history before `first`. The latest revision stays readable while the collection has keys or leases.
-    /// Otherwise it can be compacted too, which allows the collection to be dropped.
+    /// Compacts the history before `first`. The latest revision stays readable while the collection has keys
+    /// or leases. Otherwise it can be compacted too, which allows the collection to be dropped.
     pub(crate) fn compact(&mut self, first: Index) {
         let is_in_use = !self.is_empty() || !self.leases.is_empty();
         let first_max = if is_in_use { self.revision } else { self.revision + 1 };
         self.compacted = self.compacted.max(first.min(first_max));
     }
 
-    /// The revision to compact at, if the history exceeds `max`. Its size is known only while the collection is settled.
+    /// The revision to compact at, if the history exceeds `max`. Its size is known only while the collection
+    /// is settled.
     pub fn retention_compaction_point(&self, max: HistoryLimits) -> Option<Index> {
         if !self.is_settled() {
             return None;
@@ -72,8 +73,9 @@ impl Collection {
         if self.bytes().saturating_sub(current_bytes) <= max.bytes {
             return None;
         }
-        // The history is too large in bytes, so half of it is compacted. But a few revisions with very many changes may end
-        // with one bulk deletion, which must stay readable so that it can be undone. Then only one revision is compacted.
+        // The history is too large in bytes, so half of it is compacted. But a few revisions with very many
+        // changes may end with one bulk deletion, which must stay readable so that it can be undone. Then
+        // only one revision is compacted.
         let may_end_with_bulk_deletion =
             revisions <= BULK_REVISIONS_MAX && self.changes.len() >= BULK_CHANGES_MIN;
         Some(if may_end_with_bulk_deletion { 1 } else { revisions / 2 })
@@ -85,7 +87,8 @@ impl Collection {
             && self.changes.since(self.purged).next().is_some_and(|first| first.revision < self.compacted)
     }
 
-    /// Purges one batch of compacted history. `observer` learns of each deleted key of which no version is left.
+    /// Purges one batch of compacted history. `observer` learns of each deleted key of which no version is
+    /// left.
     pub(crate) fn purge(&mut self, observer: &mut dyn Observer) {
         if self.needs_purge() {
             self.purge_before(self.end_of_batch(), observer);
@@ -100,8 +103,9 @@ impl Collection {
         let mut count = 0;
         for change in self.changes.since(self.purged).take_while(|change| change.revision < self.compacted) {
             count += 1;
-            // Replicas store deferred tombstones at their own pace. So those that `changes` still lacks count too, or the
-            // batches would differ. They are added once, at the first change of their revision (`sub_revision` 0).
+            // Replicas store deferred tombstones at their own pace. So those that `changes` still lacks count
+            // too, or the batches would differ. They are added once, at the first change of their revision
+            // (`sub_revision` 0).
             if change.sub_revision == 0 {
                 count += self.histories.unstored_at(change.revision);
             }
@@ -112,9 +116,9 @@ impl Collection {
         self.compacted
     }
 
-    /// Purges the revisions before `before`, and queues them to be freed. A settled collection frees up to `IMMEDIATE_KEYS_MAX`
-    /// of their changes at once. An unsettled one frees nothing now, because a deletion is deferred (see the invariant) or
-    /// because earlier work is waiting.
+    /// Purges the revisions before `before`, and queues them to be freed. A settled collection frees up to
+    /// `IMMEDIATE_KEYS_MAX` of their changes at once. An unsettled one frees nothing now, because a deletion
+    /// is deferred (see the invariant) or because earlier work is waiting.
     pub(super) fn purge_before(&mut self, before: Index, observer: &mut dyn Observer) {
         let mut steps = if self.is_settled() { IMMEDIATE_KEYS_MAX } else { 0 };
         self.purged = before;

@@ -128,8 +128,8 @@ impl RangeQuery {
         if self.limit == 0 { None } else { usize::try_from(self.limit).ok() }
     }
 
-    /// After how many matches a scan only has to count. In any order but that of the keys, the first items are known only after
-    /// sorting, so the scan cannot apply the limit.
+    /// After how many matches a scan only has to count. In any order but that of the keys, the first items
+    /// are known only after sorting, so the scan cannot apply the limit.
     fn scan_limit(&self) -> u64 {
         if self.order.is_key_order() && self.limit > 0 { self.limit } else { u64::MAX }
     }
@@ -144,9 +144,9 @@ impl RangeQuery {
         self.create_revision != (0, 0) || self.mod_revision != (0, 0)
     }
 
-    /// For a read in descending key order with a limit, the number of stored keys at the start of the range that cannot be in
-    /// the result. For example, with the keys `a` to `e` and a limit of 2, that is 3. Returns 0 for any other read, or if
-    /// `visits_max` steps from the end do not find enough keys.
+    /// For a read in descending key order with a limit, the number of stored keys at the start of the range
+    /// that cannot be in the result. For example, with the keys `a` to `e` and a limit of 2, that is 3.
+    /// Returns 0 for any other read, or if `visits_max` steps from the end do not find enough keys.
     fn keys_beyond_limit(&self, scan: &Scan<'_>, visits_max: u64) -> usize {
         if self.limit == 0 || self.order != (RangeOrder { by: OrderBy::Key, is_descending: true }) {
             return 0;
@@ -248,7 +248,8 @@ impl RangePage {
 /// Limits on the work for one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageBudget {
-    /// The maximum number of keys to visit, including deleted ones. A run that is skipped or only counted is one visit.
+    /// The maximum number of keys to visit, including deleted ones. A run that is skipped or only counted is
+    /// one visit.
     pub keys_max: u64,
     /// The approximate maximum size of the returned items.
     pub bytes_max: u64,
@@ -324,8 +325,8 @@ impl Collection {
         let mut bytes = 0;
         let mut visits = 0;
         let mut rest = self.scan(&query.span, query.read_revision());
-        // A descending read with a limit returns the last keys, so those before them are split off and only counted. For any other
-        // read, `only_counted` is empty.
+        // A descending read with a limit returns the last keys, so those before them are split off and only
+        // counted. For any other read, `only_counted` is empty.
         let only_counted = rest.split_to(query.keys_beyond_limit(&rest, budget.keys_max));
         // A filter has to see each key, so no run of present keys can be counted in one step.
         let counted_run_keys_max = if query.has_filters() { 0 } else { usize::MAX };

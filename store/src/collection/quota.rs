@@ -25,7 +25,8 @@ pub struct CollectionQuota {
     pub keys: Option<u64>,
 }
 
-/// The stored form. Its first two variants encode like an `Option<u64>`, which is how older releases stored the quota in bytes.
+/// The stored form. Its first two variants encode like an `Option<u64>`, which is how older releases stored
+/// the quota in bytes.
 #[derive(Serialize, Deserialize)]
 enum EncodedQuota {
     None,
@@ -82,8 +83,9 @@ impl Collection {
         self.quota
     }
 
-    /// Checks that a transaction keeps the quota in keys. `plan` has the operations of the branches that it takes. `updates`
-    /// has the computed result of each `Op::Update` (a read-modify-write) among them, in order.
+    /// Checks that a transaction keeps the quota in keys. `plan` has the operations of the branches that it
+    /// takes. `updates` has the computed result of each `Op::Update` (a read-modify-write) among them, in
+    /// order.
     pub(super) fn check_key_quota(
         &self,
         plan: &TxnPlan<'_>,

@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 /// A range of a collection, as a transaction has listed or counted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeGuard {
-    /// The range. If the read had a limit on the number of keys, the range ends at the last key that it returned.
+    /// The range. If the read had a limit on the number of keys, the range ends at the last key that it
+    /// returned.
     pub span: KeyRange,
     /// The number of its keys.
     pub keys: u64,
-    /// The revision at which the range was listed. A transaction that has only counted the keys has none, and requires only the
-    /// same number of keys.
+    /// The revision at which the range was listed. A transaction that has only counted the keys has none, and
+    /// requires only the same number of keys.
     pub revision: Option<Index>,
 }
 

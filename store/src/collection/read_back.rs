@@ -25,8 +25,8 @@ fn visit<'a>(ops: &'a [Op], visitor: &mut impl FnMut(&'a Op)) {
     }
 }
 
-/// The key that an operation may create, with the memory that each read of it takes. A value above `PACKED_BYTES_MAX` is shared
-/// instead of copied, so no value counts for more than that.
+/// The key that an operation may create, with the memory that each read of it takes. A value above
+/// `PACKED_BYTES_MAX` is shared instead of copied, so no value counts for more than that.
 fn written(op: &Op) -> Option<(&Key, usize)> {
     let (key, value_bytes) = match op {
         Op::Put(put) => (&put.key, put.value.as_ref()?.as_bytes().len()),
@@ -37,7 +37,8 @@ fn written(op: &Op) -> Option<(&Key, usize)> {
     Some((key, size_of::<CollectionItem>() + value_bytes.min(PACKED_BYTES_MAX)))
 }
 
-/// Checks one branch. It ignores the order of the operations, and counts every write once for each range that contains its key.
+/// Checks one branch. It ignores the order of the operations, and counts every write once for each range that
+/// contains its key.
 fn reads_back_too_much(ops: &[Op]) -> bool {
     let mut spans = Vec::new();
     visit(ops, &mut |op| {

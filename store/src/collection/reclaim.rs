@@ -32,8 +32,9 @@ impl Collection {
         if self.released == self.revision {
             return 0;
         }
-        // The history is all but the live data. `data_bytes` already leaves out a deleted key whose tombstone is unstored, but
-        // the key's fixed cost (`KEY_BYTES`) does not count as history until the tombstone is stored.
+        // The history is all but the live data. `data_bytes` already leaves out a deleted key whose tombstone
+        // is unstored, but the key's fixed cost (`KEY_BYTES`) does not count as history until the tombstone
+        // is stored.
         self.bytes().saturating_sub(self.data_bytes() + KEY_BYTES * self.histories.unstored().keys)
     }
 
@@ -42,14 +43,15 @@ impl Collection {
         self.changes.since(first).next().map(|change| change.revision)
     }
 
-    /// The revision to compact at in order to free about `bytes`. None if it is compacted up to its latest revision.
+    /// The revision to compact at in order to free about `bytes`. None if it is compacted up to its latest
+    /// revision.
     pub fn compaction_point(&self, bytes: usize) -> Option<Index> {
         let mut freed = 0;
         for (examined, change) in self.changes.since(self.purged).enumerate() {
             // Stop when enough is freed or examined, or at the latest revision, which has to stay readable.
             if freed >= bytes || examined >= EXAMINED_MAX || change.revision == self.revision {
-                // Only the first change of a revision has `sub_revision` 0. A revision is compacted as a whole, so if the loop
-                // stops in the middle of one, the compaction takes the rest of it too.
+                // Only the first change of a revision has `sub_revision` 0. A revision is compacted as a
+                // whole, so if the loop stops in the middle of one, the compaction takes the rest of it too.
                 let is_partly_counted = change.sub_revision > 0;
                 let first_uncounted = if is_partly_counted { change.revision + 1 } else { change.revision };
                 // A compaction has an effect only above the present compaction revision.
@@ -68,11 +70,12 @@ impl Collection {
         None
     }
 
-    /// Frees the values that the latest revision replaced or deleted, once the collection is compacted up to that revision.
+    /// Frees the values that the latest revision replaced or deleted, once the collection is compacted up to
+    /// that revision.
     ///
-    /// No read can see them any more. But a purge would free them only after a later revision, and a node whose memory is full
-    /// refuses the write that would create one. As in etcd, the events of the compacted revision then lack their previous
-    /// values.
+    /// No read can see them any more. But a purge would free them only after a later revision, and a node
+    /// whose memory is full refuses the write that would create one. As in etcd, the events of the compacted
+    /// revision then lack their previous values.
     pub(crate) fn release(&mut self) {
         if self.compacted < self.revision || self.needs_purge() || !self.is_settled() {
             return;
@@ -101,8 +104,9 @@ impl Collection {
         self.release_bytes(freed);
     }
 
-    /// Whether the latest revision has left at least `bytes` of tombstones. No compaction can free them until there is a later
-    /// revision. So a node whose memory is full still accepts a small write to such a collection.
+    /// Whether the latest revision has left at least `bytes` of tombstones. No compaction can free them until
+    /// there is a later revision. So a node whose memory is full still accepts a small write to such a
+    /// collection.
     pub fn has_pinned_tombstones(&self, bytes: usize) -> bool {
         let mut sum = (KEY_BYTES + CHANGE_BYTES) * self.histories.unstored_at(self.revision);
         for ChangedKey { key, .. } in self.changes.since(self.revision) {

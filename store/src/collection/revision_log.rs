@@ -43,7 +43,8 @@ struct Chunk {
     revisions: usize,
 }
 
-/// Where a change is, or would be inserted. If `locate` passes the last change, `chunk` is the number of chunks.
+/// Where a change is, or would be inserted. If `locate` passes the last change, `chunk` is the number of
+/// chunks.
 #[derive(Clone, Copy)]
 struct Place {
     chunk: usize,
@@ -202,7 +203,8 @@ impl RevisionLog {
         Some(change)
     }
 
-    /// Hands the chunks to `garbage`, which frees them a few at a time, so that a long log does not stall the event loop.
+    /// Hands the chunks to `garbage`, which frees them a few at a time, so that a long log does not stall the
+    /// event loop.
     pub(super) fn discard(self, garbage: &mut Garbage) {
         garbage.add_pieces(self.len, self.chunks.into_iter().map(|chunk| chunk.changes.len()));
     }

@@ -32,7 +32,8 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Passes the next key, or a run with at most `run_keys_max` present keys. With 0, it skips only deleted keys.
+    /// Passes the next key, or a run with at most `run_keys_max` present keys. With 0, it skips only deleted
+    /// keys.
     #[inline]
     pub(super) fn step(&mut self, direction: Direction, run_keys_max: usize) -> Option<Scanned<'a>> {
         let revision = self.revision;
@@ -123,7 +124,8 @@ impl Collection {
         Scan { histories: &self.histories, cursor: self.histories.cursor(span), revision, has_exact_counts }
     }
 
-    /// The number of keys in a range whose last stored version has a value. A scan may have to visit each of them.
+    /// The number of keys in a range whose last stored version has a value. A scan may have to visit each of
+    /// them.
     pub(super) fn stored_keys(&self, span: &KeyRange) -> usize {
         let mut cursor = self.histories.cursor(span);
         let mut count = 0;
@@ -139,8 +141,8 @@ impl Collection {
         count
     }
 
-    /// The keys of a range with their versions at a revision that is not compacted. Some absent keys are included, with `None`,
-    /// so that one call of `next` never has to pass many of them.
+    /// The keys of a range with their versions at a revision that is not compacted. Some absent keys are
+    /// included, with `None`, so that one call of `next` never has to pass many of them.
     pub fn versions_at<'a>(
         &'a self,
         span: &KeyRange,
@@ -174,7 +176,8 @@ impl Collection {
     ) -> impl Iterator<Item = VersionRef<'a>> + use<'a> {
         let histories = &self.histories;
         let mut cursor = histories.cursor(span);
-        // After a restore from a backup, all keys count as modified at `restored_at`, which their summaries do not show.
+        // After a restore from a backup, all keys count as modified at `restored_at`, which their summaries
+        // do not show.
         let can_skip = move |run: Summary| run.live == 0 || run.newest.max(histories.restored_at) < revision;
         core::iter::from_fn(move || cursor.step(Direction::Ascending, &can_skip)).filter_map(|passed| {
             match passed {

@@ -60,8 +60,8 @@ impl Collection {
         self.histories.iter_from(from).map(|(key, _)| key)
     }
 
-    /// The versions of a key from revision `since` on, until they reach `bytes_max`. If some are left, also returns the
-    /// revision of the first of them.
+    /// The versions of a key from revision `since` on, until they reach `bytes_max`. If some are left, also
+    /// returns the revision of the first of them.
     pub(crate) fn history_chunk(
         &self,
         name: &Key,
@@ -70,8 +70,9 @@ impl Collection {
         bytes_max: usize,
     ) -> (KeyHistoryChunk, Option<Index>) {
         let history = self.histories.get(key);
-        // If compaction has removed all versions before `since` here, the chunk replaces the whole history. One of the removed
-        // versions may have been a tombstone that the receiver lacks, so it must not keep its own earlier versions.
+        // If compaction has removed all versions before `since` here, the chunk replaces the whole history.
+        // One of the removed versions may have been a tombstone that the receiver lacks, so it must not keep
+        // its own earlier versions.
         let oldest = history.and_then(|history| history.since(0).next());
         let has_earlier = oldest.is_some_and(|oldest| oldest.mod_revision < since);
         let since = if has_earlier { since } else { 0 };
@@ -99,8 +100,8 @@ impl Collection {
         self.histories.iter_from(start).map(|(key, history)| wire_bytes(key, history, 0))
     }
 
-    /// The collection's metadata. If there are many leases, the caller passes false for `with_leases`, and sends them
-    /// separately, a few at a time.
+    /// The collection's metadata. If there are many leases, the caller passes false for `with_leases`, and
+    /// sends them separately, a few at a time.
     pub(crate) fn metadata(&self, name: &Key, with_leases: bool) -> CollectionMetadata {
         let listed_max = if with_leases { usize::MAX } else { 0 };
         let listed = || self.leases().take(listed_max);

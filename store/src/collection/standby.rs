@@ -30,16 +30,17 @@ impl Collection {
         }
     }
 
-    /// Marks a lease as *revived*: it keeps its keys, but a commit that requires this lease is refused. The lease may have
-    /// ended in the source since the backup was taken, so its holder must not rely on it.
+    /// Marks a lease as *revived*: it keeps its keys, but a commit that requires this lease is refused. The
+    /// lease may have ended in the source since the backup was taken, so its holder must not rely on it.
     pub(crate) fn mark_revived(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.granted = REVIVED;
         }
     }
 
-    /// The keys by which clients hold or await locks, oldest first, which is the order in which they get a lock. As in etcd's
-    /// recipe, such a key is named `NAME/LEASE` and attached to that lease. A promotion gives each a new fencing token.
+    /// The keys by which clients hold or await locks, oldest first, which is the order in which they get a
+    /// lock. As in etcd's recipe, such a key is named `NAME/LEASE` and attached to that lease. A promotion
+    /// gives each a new fencing token.
     pub(crate) fn lock_items(&self) -> Vec<CollectionItem> {
         let keys = self.attachments.iter().filter(|(id, key)| id.lock_name(key.as_bytes()).is_some());
         let mut items: Vec<_> = keys.filter_map(|(_, key)| Some(self.live_version(key)?.item(key))).collect();

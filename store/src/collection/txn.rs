@@ -191,7 +191,8 @@ impl WriteSet {
         self.deleted_spans.extend(other.deleted_spans);
     }
 
-    /// Whether one of the two sets puts a key that the other puts or deletes. Deletions may overlap each other.
+    /// Whether one of the two sets puts a key that the other puts or deletes. Deletions may overlap each
+    /// other.
     fn conflicts_with(&self, other: &WriteSet) -> bool {
         !self.put_keys.is_disjoint(&other.put_keys)
             || self.puts_into(&other.deleted_spans)
@@ -307,12 +308,13 @@ pub(super) struct PlannedOp<'a> {
     pub(super) nested: Option<TxnPlan<'a>>,
 }
 
-/// Which keys count towards `KEYS_MAX`. There are two rules, because a logged entry must have the same effect in every release:
-/// the oldest kind of entry, `CollectionEdit::Txn`, keeps the original `StoredKeys`, and the newer kinds use `LiveKeys`.
+/// Which keys count towards `KEYS_MAX`. There are two rules, because a logged entry must have the same effect
+/// in every release: the oldest kind of entry, `CollectionEdit::Txn`, keeps the original `StoredKeys`, and
+/// the newer kinds use `LiveKeys`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScanLimit {
-    /// Deleted keys count until they are *purged*, which is when a log entry drops their compacted tombstones. A descending
-    /// range also counts the bytes of the keys beyond its limit.
+    /// Deleted keys count until they are *purged*, which is when a log entry drops their compacted
+    /// tombstones. A descending range also counts the bytes of the keys beyond its limit.
     StoredKeys,
     /// Only keys that exist at the revision of the read count.
     LiveKeys,
@@ -355,8 +357,8 @@ impl TxnCheck<'_> {
 }
 
 impl Collection {
-    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail (invariant 2). `pending` is the
-    /// new revision, which all its writes share.
+    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail
+    /// (invariant 2). `pending` is the new revision, which all its writes share.
     pub(super) fn txn(
         &mut self,
         mut pending: PendingRevision<'_>,
@@ -367,8 +369,9 @@ impl Collection {
         let mut check = TxnCheck { new_leases: pending.new_leases, ..TxnCheck::new(txn, limit) };
         let checked = self.check(&plan, &mut check);
         if check.has_too_many_stored && !self.purges.is_empty() {
-            // Each replica frees purged keys in the background at its own pace, and the check has counted those that are left
-            // here. The result must be the same at every replica, so this finishes all background work and checks again.
+            // Each replica frees purged keys in the background at its own pace, and the check has counted
+            // those that are left here. The result must be the same at every replica, so this finishes all
+            // background work and checks again.
             let mut steps = usize::MAX;
             self.settle(&mut steps, pending.observer);
             return self.txn(pending, txn, limit);
@@ -379,7 +382,8 @@ impl Collection {
         if result.is_err() {
             self.violate("a transaction failed after it had passed its check");
         }
-        // Some leases end with their last key, which this transaction may have deleted or given another lease.
+        // Some leases end with their last key, which this transaction may have deleted or given another
+        // lease.
         self.end_abandoned_leases(&mut pending);
         self.commit_revision(&pending);
         result
@@ -407,8 +411,8 @@ impl Collection {
 
     /// Chooses the branches, including nested ones, before any operation has run (invariant 1).
     fn plan<'a>(&self, txn: &'a Txn) -> TxnPlan<'a> {
-        // The leader compares a large range in steps before it proposes the entry. A comparison's *note* says how far it got, so
-        // that the replicas need not repeat that part.
+        // The leader compares a large range in steps before it proposes the entry. A comparison's *note* says
+        // how far it got, so that the replicas need not repeat that part.
         let succeeded = txn.noted_compares().all(|(compare, note)| self.holds(compare, note));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let plan_op = |op: &'a Op| {
@@ -470,8 +474,8 @@ impl Collection {
         check.spend(1, result_bytes)
     }
 
-    /// Counts a range's keys and returned bytes towards the limits. It does not count the tree nodes that a scan visits,
-    /// because the trees of two replicas differ in shape, and both must reach the same result.
+    /// Counts a range's keys and returned bytes towards the limits. It does not count the tree nodes that a
+    /// scan visits, because the trees of two replicas differ in shape, and both must reach the same result.
     fn check_range(&self, range: &RangeQuery, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
         self.check_revision(range.revision)?;
         let scan = self.scan(&range.span, range.read_revision());
@@ -489,9 +493,11 @@ impl Collection {
         check.spend(0, bytes)
     }
 
-    /// The bytes of the items that a range returns. Counting ends once the bytes that `check` has left are used up.
+    /// The bytes of the items that a range returns. Counting ends once the bytes that `check` has left are
+    /// used up.
     fn range_result_bytes(&self, range: &RangeQuery, check: &TxnCheck<'_>) -> Result<usize, StoreError> {
-        // With `StoredKeys`, a descending range counts the bytes of all its keys, so it gets the limit 0, which means none.
+        // With `StoredKeys`, a descending range counts the bytes of all its keys, so it gets the limit 0,
+        // which means none.
         let limit =
             if check.limit == ScanLimit::StoredKeys && range.order.is_descending { 0 } else { range.limit };
         let budget = PageBudget { keys_max: u64::MAX, ..check.left };
@@ -530,7 +536,8 @@ impl Collection {
                     let count = self.delete_range(pending, span);
                     TxnOpResult::Deleted { count: ring::to_u64(count), previous }
                 }
-                // Neither `None` occurs: each nested transaction has a plan, and the check has computed each update.
+                // Neither `None` occurs: each nested transaction has a plan, and the check has computed each
+                // update.
                 Op::Txn(_) => match nested {
                     Some(plan) => TxnOpResult::Txn(self.run(plan, pending, updates)?),
                     None => continue,
@@ -566,8 +573,8 @@ impl Collection {
         TxnOpResult::Updated { mod_revision: pending.index, value: returned }
     }
 
-    /// Grants the lease of a put, if it is one of the transaction's new leases and this is the first put that names it. So a
-    /// branch that does not run leaves no lease.
+    /// Grants the lease of a put, if it is one of the transaction's new leases and this is the first put that
+    /// names it. So a branch that does not run leaves no lease.
     fn grant_lease_if_new(&mut self, pending: &mut PendingRevision<'_>, put: &Put) {
         if let Some(&(id, ttl_s)) = pending.new_leases.iter().find(|(id, _)| put.lease == Some(*id))
             && !self.leases.contains_key(&id)
@@ -585,8 +592,8 @@ impl Collection {
             if put.include_previous {
                 previous = live.map(|live| live.item(&put.key));
             }
-            // `write` passes in a blank version (a tombstone) with the revision and the sub-revision of this write, and the
-            // key's live version if it has one.
+            // `write` passes in a blank version (a tombstone) with the revision and the sub-revision of this
+            // write, and the key's live version if it has one.
             KeyVersion {
                 create_revision: live.map_or(tombstone.mod_revision, |live| live.create_revision),
                 version: live.map_or(0, |live| live.version).saturating_add(1),

@@ -24,8 +24,8 @@ pub struct Update {
     pub key: Key,
     /// The change.
     pub change: Change,
-    /// The transaction is refused if the new value would be larger than this. The *gateway*, the node that receives the
-    /// request, lowers it to its configured limit before the update is logged.
+    /// The transaction is refused if the new value would be larger than this. The *gateway*, the node that
+    /// receives the request, lowers it to its configured limit before the update is logged.
     pub value_bytes_max: u64,
 }
 
@@ -35,8 +35,9 @@ impl Update {
         Update { key, change, value_bytes_max: u64::MAX }
     }
 
-    /// An estimate of the bytes that the update processes. The sum for a transaction is limited to `WORK_BYTES_MAX`. The
-    /// formula must never change, because a replayed log entry has to be refused or applied as it was the first time.
+    /// An estimate of the bytes that the update processes. The sum for a transaction is limited to
+    /// `WORK_BYTES_MAX`. The formula must never change, because a replayed log entry has to be refused or
+    /// applied as it was the first time.
     pub(super) fn counted_bytes(&self, current: Option<&Value>) -> usize {
         let current_bytes = current.map_or(0, |value| value.as_bytes().len());
         let Change::Patch { patch, .. } = &self.change else {
@@ -79,8 +80,8 @@ impl Collection {
         self.histories.get(key)?.live()
     }
 
-    /// Computes an update without writing it, and adds it to `planned`. `position` gives its place among the updates of its
-    /// transaction, for the error.
+    /// Computes an update without writing it, and adds it to `planned`. `position` gives its place among the
+    /// updates of its transaction, for the error.
     pub(super) fn plan_update<'a>(
         &self,
         update: &Update,
@@ -93,7 +94,8 @@ impl Collection {
         };
         planned.counted_bytes =
             planned.counted_bytes.saturating_add(update.counted_bytes(record.value.as_ref()));
-        // The first update is exempt, so that any change that works on a plain key also works in a collection.
+        // The first update is exempt, so that any change that works on a plain key also works in a
+        // collection.
         if planned.counted_bytes > WORK_BYTES_MAX && !planned.all.is_empty() {
             return Err(StoreError::TooMuchUpdated);
         }

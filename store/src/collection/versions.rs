@@ -23,14 +23,15 @@ impl Collection {
         self.histories.get(key)?.live_at(revision)
     }
 
-    /// The keys that have changed after a readable revision. They may repeat. A large deletion stores its tombstones in the
-    /// background, so some of its keys are missing here while [`Collection::is_deleting`] is true.
+    /// The keys that have changed after a readable revision. They may repeat. A large deletion stores its
+    /// tombstones in the background, so some of its keys are missing here while [`Collection::is_deleting`]
+    /// is true.
     pub fn keys_changed_after(&self, revision: Index) -> impl Iterator<Item = &Key> {
         self.changes.since(revision.saturating_add(1)).map(|change| &change.key)
     }
 
-    /// One page of a key's versions that are older than `before` and not compacted, newest first. The page ends once it has
-    /// reached a limit of `budget`, so its last version may exceed the limit on bytes.
+    /// One page of a key's versions that are older than `before` and not compacted, newest first. The page
+    /// ends once it has reached a limit of `budget`, so its last version may exceed the limit on bytes.
     pub fn versions(&self, key: &Key, before: Index, budget: PageBudget) -> VersionPage {
         let mut page = VersionPage { compacted: self.compacted, ..VersionPage::default() };
         let Some(history) = self.histories.get(key) else { return page };
@@ -39,7 +40,8 @@ impl Collection {
         while before > self.compacted
             && let Some(version) = history.up_to(before - 1)
         {
-            // A tombstone from before the compaction revision is no longer part of the history. It only has not been freed yet.
+            // A tombstone from before the compaction revision is no longer part of the history. It only has
+            // not been freed yet.
             if version.value.is_none() && version.mod_revision < self.compacted {
                 break;
             }

@@ -30,8 +30,8 @@ const DELETE_BYTES: usize = 512;
 const COMPARED_PER_BYTE: usize = 16;
 /// The most keys that pending entries are taken to add to a range.
 const ADDED_KEYS_MAX: usize = 4096;
-/// The keys that a scan may visit to find one live key. It skips a subtree of `histories` only if all its keys are deleted, so
-/// it also visits the deleted neighbours of each live key.
+/// The keys that a scan may visit to find one live key. It skips a subtree of `histories` only if all its
+/// keys are deleted, so it also visits the deleted neighbours of each live key.
 const VISITS_PER_LIVE_KEY: usize = 64;
 /// The least that a put adds to the size of an entry.
 const PUT_BYTES_MIN: usize = 24;
@@ -44,7 +44,8 @@ impl Compare {
 }
 
 impl Txn {
-    /// Whether applying it costs no more than its own size: it names no range, and computes no value from an old one.
+    /// Whether applying it costs no more than its own size: it names no range, and computes no value from an
+    /// old one.
     pub(crate) fn is_cheap(&self) -> bool {
         let is_single = |span: &KeyRange| span.until == RangeEnd::SingleKey;
         self.compares.iter().all(|c| is_single(&c.span))
@@ -89,8 +90,9 @@ struct Estimate<'a> {
 }
 
 impl Estimate<'_> {
-    /// An upper bound of the keys that a scan of a range visits. A single key counts as 0, since the entry's own size covers
-    /// it. For example, a range with 2 live keys and a million deleted ones counts as 64 * (1 + 2), plus `added_keys`.
+    /// An upper bound of the keys that a scan of a range visits. A single key counts as 0, since the entry's
+    /// own size covers it. For example, a range with 2 live keys and a million deleted ones counts as 64 *
+    /// (1 + 2), plus `added_keys`.
     fn visited_keys(&self, span: &KeyRange) -> usize {
         if span.until == RangeEnd::SingleKey {
             return 0;
@@ -107,8 +109,9 @@ impl Estimate<'_> {
 
     /// An upper bound of the keys that a comparison visits.
     ///
-    /// A `note` says that the leader has checked it in advance: it held at `note.revision` for the keys before `note.rest`, or for
-    /// all if that is `None`. Applying it then visits only the keys that have changed since, and those from `note.rest` on.
+    /// A `note` says that the leader has checked it in advance: it held at `note.revision` for the keys
+    /// before `note.rest`, or for all if that is `None`. Applying it then visits only the keys that have
+    /// changed since, and those from `note.rest` on.
     fn compared_keys(&self, compare: &Compare, note: Option<&CompareNote>) -> usize {
         let all = self.visited_keys(&compare.span);
         let Some(note) = note else { return all };
@@ -116,11 +119,12 @@ impl Estimate<'_> {
         if self.collection.is_deleting() {
             return all;
         }
-        // This counts the changes in the whole collection, not only in the range. The cap keeps the estimate itself cheap.
+        // This counts the changes in the whole collection, not only in the range. The cap keeps the estimate
+        // itself cheap.
         let changed =
             self.collection.changes.since(note.revision.saturating_add(1)).take(ADDED_KEYS_MAX).count();
-        // `rest` is set if the leader has stopped at a key that violates the comparison. That key may change before the entry is
-        // applied, and the scan then has to go on from it.
+        // `rest` is set if the leader has stopped at a key that violates the comparison. That key may change
+        // before the entry is applied, and the scan then has to go on from it.
         let unchecked = match note.rest.clone() {
             Some(from) => self.visited_keys(&KeyRange { from, ..compare.span.clone() }),
             None => 0,
@@ -154,7 +158,8 @@ impl Estimate<'_> {
             Op::Txn(nested) => self.txn_bytes(nested),
             Op::Delete { span, .. } => self.visited_keys(span).min(scanned_max) * (READ_BYTES + DELETE_BYTES),
             Op::Range(range) => {
-                // Revision 0 means the current one. A read of an earlier revision may also return keys that are deleted now.
+                // Revision 0 means the current one. A read of an earlier revision may also return keys that
+                // are deleted now.
                 let past_keys =
                     if range.revision == 0 { 0 } else { self.collection.histories.cursor(&range.span).len() };
                 let keys = self.visited_keys(&range.span).max(past_keys).min(scanned_max);
@@ -167,23 +172,27 @@ impl Estimate<'_> {
 impl Collection {
     /// The work of a transaction, if the entries before it may write up to `pending_bytes`.
     pub fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
-        // At worst, the pending bytes are all tiny puts. Large entries are mostly values instead, hence the cap.
+        // At worst, the pending bytes are all tiny puts. Large entries are mostly values instead, hence the
+        // cap.
         let added_keys = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(ADDED_KEYS_MAX);
         Estimate { collection: self, added_keys, pending_bytes }.txn_bytes(txn)
     }
 
-    /// The work of checking all of a transaction's comparisons of ranges in advance, with [`Collection::check_compares`].
+    /// The work of checking all of a transaction's comparisons of ranges in advance, with
+    /// [`Collection::check_compares`].
     pub fn compare_work_bytes(&self, txn: &Txn) -> usize {
         let estimate = Estimate { collection: self, added_keys: 0, pending_bytes: 0 };
         txn.sum_compares(&|compare| {
-            // A comparison of one key needs no scan, nor does `mod_revision < bound`, which skips the unchanged keys.
+            // A comparison of one key needs no scan, nor does `mod_revision < bound`, which skips the
+            // unchanged keys.
             let keys = if compare.scans() { estimate.visited_keys(&compare.span) } else { 0 };
             keys.saturating_mul(compare.key_work_bytes())
         })
     }
 
-    /// The work of checking at a commit that a range is as the transaction has read it ([`Collection::is_unchanged`]). Without
-    /// a `revision`, only the number of keys is compared, which needs no visit of each key unless a deletion is deferred.
+    /// The work of checking at a commit that a range is as the transaction has read it
+    /// ([`Collection::is_unchanged`]). Without a `revision`, only the number of keys is compared, which needs
+    /// no visit of each key unless a deletion is deferred.
     pub(crate) fn guard_work_bytes(&self, read: &RangeGuard) -> usize {
         if read.revision.is_none() && !self.is_deleting() {
             return COUNT_BYTES;
@@ -202,15 +211,17 @@ impl Collection {
         self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.attached.keys)
     }
 
-    /// The work of a compaction that makes `first` the oldest readable revision. Its changes are purged in batches, and only the
-    /// first batch counts, because a node that replays its log at a start purges that batch at once.
+    /// The work of a compaction that makes `first` the oldest readable revision. Its changes are purged in
+    /// batches, and only the first batch counts, because a node that replays its log at a start purges that
+    /// batch at once.
     pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
         let compacted = first.max(self.compacted);
         let unpurged = self.changes.since(self.purged).take_while(|change| change.revision < compacted);
         let Some((earlier_changes, last)) = unpurged.take(PURGE_BATCH_MAX).enumerate().last() else {
             return 0;
         };
-        // A batch ends after `PURGE_BATCH_MAX` changes, but not within a revision, so all of `last`'s revision is added.
+        // A batch ends after `PURGE_BATCH_MAX` changes, but not within a revision, so all of `last`'s
+        // revision is added.
         DELETE_BYTES * (earlier_changes + self.changes.count(last.revision))
     }
 }

@@ -36,12 +36,14 @@ pub(super) struct PendingRevision<'a> {
     pub(super) index: Index,
     /// The number of changes so far, which is the sub-revision of the next one.
     pub(super) changes: u32,
-    /// Whether its commit also writes keys outside the collection. `JOINT_BIT` in the sub-revisions records that.
+    /// Whether its commit also writes keys outside the collection. `JOINT_BIT` in the sub-revisions records
+    /// that.
     pub(super) is_joint: bool,
     /// New leases, with their TTLs in seconds. Each is granted by the first put that names it.
     pub(super) new_leases: &'a [(LeaseId, u64)],
     pub(super) observer: &'a mut dyn Observer,
-    /// The leases that this revision has taken a key from, if they are of the kind that ends when its last key is gone.
+    /// The leases that this revision has taken a key from, if they are of the kind that ends when its last
+    /// key is gone.
     pub(super) left_leases: BTreeSet<LeaseId>,
 }
 
@@ -76,8 +78,8 @@ impl Collection {
         }
     }
 
-    /// Adds a version to a key's history. `build` gets a tombstone, which already has the right revision and sub-revision, and
-    /// the key's live version. A deletion returns that tombstone, and a put fills it in.
+    /// Adds a version to a key's history. `build` gets a tombstone, which already has the right revision and
+    /// sub-revision, and the key's live version. A deletion returns that tombstone, and a put fills it in.
     pub(super) fn write(
         &mut self,
         pending: &mut PendingRevision<'_>,
@@ -127,7 +129,8 @@ impl Collection {
         }
     }
 
-    /// Appends the version that `build` makes from the key's live one, and updates all that is derived from it.
+    /// Appends the version that `build` makes from the key's live one, and updates all that is derived from
+    /// it.
     fn store(
         &mut self,
         key: &Key,
@@ -148,11 +151,13 @@ impl Collection {
                 self.versions_bytes += KEY_BYTES + key.as_bytes().len();
             }
 
-            // Subtract the replaced version from the key count and size of the collection, and from those of its lease.
+            // Subtract the replaced version from the key count and size of the collection, and from those of
+            // its lease.
             if let Some(before) = live {
                 let totals = KeyTotals::of(key, before);
                 self.stored = self.stored.without(totals);
-                // A deferred tombstone can be older than the lease that now has this ID. That lease never counted this key.
+                // A deferred tombstone can be older than the lease that now has this ID. That lease never
+                // counted this key.
                 if before.lease != LeaseId::NONE
                     && let Some(former) = self.leases.get_mut(&before.lease)
                     && former.granted <= revision

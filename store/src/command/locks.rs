@@ -30,7 +30,8 @@ impl Action {
         self.accesses().is_some_and(|accesses| accesses.keys.iter().any(is_read))
     }
 
-    /// Raises its [`Accesses::clock_us`], if it has one. That is a time of the logical clock which orders transactions by age.
+    /// Raises its [`Accesses::clock_us`], if it has one. That is a time of the logical clock which orders
+    /// transactions by age.
     pub fn raise_clock(&mut self, clock_us: u64) {
         if let Action::Conclude(conclusion) = self {
             conclusion.accesses.clock_us = conclusion.accesses.clock_us.max(clock_us);
@@ -41,10 +42,11 @@ impl Action {
         }
     }
 
-    /// The keys that it touches, each with the mode of lock that it needs. Most actions need these locks only in the moment in
-    /// which they are applied (see `keeps_locks`).
+    /// The keys that it touches, each with the mode of lock that it needs. Most actions need these locks only
+    /// in the moment in which they are applied (see `keeps_locks`).
     pub fn locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
-        // An action has at most one of these three. Chaining them gives one type of iterator without an allocation.
+        // An action has at most one of these three. Chaining them gives one type of iterator without an
+        // allocation.
         let mut single = None;
         let mut legacy: &[(Key, ObservedState, Intent)] = &[];
         let mut accessed: &[KeyAccess] = &[];

@@ -35,7 +35,8 @@ impl Action {
         }
     }
 
-    /// The collection and the edit, if it is a client's write to a collection. Only such a write is subject to the collection's quota.
+    /// The collection and the edit, if it is a client's write to a collection. Only such a write is subject
+    /// to the collection's quota.
     #[inline]
     pub fn edit(&self) -> Option<(&Key, &CollectionEdit)> {
         match self {
@@ -60,7 +61,8 @@ impl Action {
         }
     }
 
-    /// Like [`Action::edit`], but mutable. A leader runs an edit's long comparisons ahead, and notes their results in the edit.
+    /// Like [`Action::edit`], but mutable. A leader runs an edit's long comparisons ahead, and notes their
+    /// results in the edit.
     #[inline]
     pub fn edit_mut(&mut self) -> Option<(&Key, &mut CollectionEdit)> {
         match self {
@@ -85,7 +87,8 @@ impl Action {
         }
     }
 
-    /// The collection and the step, if it is an operator's step, which may replace a whole collection or its quota.
+    /// The collection and the step, if it is an operator's step, which may replace a whole collection or its
+    /// quota.
     #[inline]
     pub fn admin_step(&self) -> Option<(&Key, &AdminStep)> {
         match self {
@@ -108,7 +111,8 @@ impl Action {
         }
     }
 
-    /// Whether it is a step of a restore of the whole partition, which replaces the plain keys and the collections.
+    /// Whether it is a step of a restore of the whole partition, which replaces the plain keys and the
+    /// collections.
     #[inline]
     pub fn restores_partition(&self) -> bool {
         match self {
@@ -131,7 +135,8 @@ impl Action {
         }
     }
 
-    /// Whether applying it may start the TTL of a key in [`Action::locks`], for which the leader then needs a timer.
+    /// Whether applying it may start the TTL of a key in [`Action::locks`], for which the leader then needs a
+    /// timer.
     #[inline]
     pub fn may_start_ttl(&self) -> bool {
         match self {
@@ -139,7 +144,8 @@ impl Action {
             Action::Conclude(_) | Action::ConcludeOnce(_) => true,
             // It only takes locks. Its writes are installed later, by `Command::FinishTx`.
             Action::Prepare { .. } => false,
-            // `Prepare` and `Conclude` have replaced these, so they have keys only in old logs. They could not set a TTL.
+            // `Prepare` and `Conclude` have replaced these, so they have keys only in old logs. They could
+            // not set a TTL.
             Action::Commit { .. } | Action::Lock { .. } | Action::Decide { .. } => false,
             // The leader starts all timers at the end of the restore, when the partition opens to clients.
             Action::Restore { .. } => false,
@@ -154,8 +160,8 @@ impl Action {
         }
     }
 
-    /// Whether it is a conclusion that may add data to plain keys, besides any edit. A full node still accepts some edits, such
-    /// as deletions, and uses this to keep plain keys from getting in with them.
+    /// Whether it is a conclusion that may add data to plain keys, besides any edit. A full node still
+    /// accepts some edits, such as deletions, and uses this to keep plain keys from getting in with them.
     pub fn adds_plain_data_to_edit(&self) -> bool {
         matches!(self, Action::ConcludeOnce(conclusion) if !conclusion.accesses.adds_no_data())
     }

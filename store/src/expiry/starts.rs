@@ -187,7 +187,8 @@ impl Records {
         });
     }
 
-    /// A lower bound of the age of the key's TTL that a version has started, from the log and from this replica's times.
+    /// A lower bound of the age of the key's TTL that a version has started, from the log and from this
+    /// replica's times.
     pub fn key_age_ms(&self, now: Time, version: Index) -> u64 {
         let logged_ms = self.logged_age_ms(version);
         let Some(starts) = &self.ttl_starts else { return logged_ms };

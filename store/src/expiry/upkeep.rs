@@ -22,7 +22,8 @@ use ring::Time;
 /// The cost of starting one timer, in steps. Examining a timer in a sweep costs one step.
 const STEPS_PER_START: usize = 2;
 
-/// The last key or lease whose timer was started, or `None` before the first. All keys come before the leases.
+/// The last key or lease whose timer was started, or `None` before the first. All keys come before the
+/// leases.
 #[derive(Debug)]
 pub(super) enum StartProgress {
     Keys(Option<Key>),
@@ -38,7 +39,8 @@ pub(super) struct KnownTimes {
     is_checkpointed: bool,
 }
 
-/// `None` if the key or lease is gone or has no TTL, and for the idle timeout of a restore, which is not logged.
+/// `None` if the key or lease is gone or has no TTL, and for the idle timeout of a restore, which is not
+/// logged.
 pub(super) fn known_times(now: Time, records: &Records, expiring: &Expiring) -> Option<KnownTimes> {
     match expiring {
         Expiring::Key(key, _) => {
@@ -66,7 +68,8 @@ pub(super) fn known_times(now: Time, records: &Records, expiring: &Expiring) -> 
 impl ExpiryTimers {
     /// Whether [`ExpiryTimers::settle`] has nothing to do.
     pub fn is_settled(&self, records: &Records) -> bool {
-        // `settle` is asked for at twice the number of stale timers at which a sweep stops, so that sweeps run in batches.
+        // `settle` is asked for at twice the number of stale timers at which a sweep stops, so that sweeps
+        // run in batches.
         self.starting.is_none() && !self.has_stale_timers(records, 2 * STALE_TIMERS_MAX)
     }
 
@@ -100,8 +103,8 @@ impl ExpiryTimers {
             }
             StartProgress::Leases(last) => {
                 let (name, id, lease) = records.collections().leases_after(last).next()?;
-                // Collections with reserved names sort last. They are the hidden copies that unfinished restores are filling,
-                // and their leases do not run yet.
+                // Collections with reserved names sort last. They are the hidden copies that unfinished
+                // restores are filling, and their leases do not run yet.
                 if name.is_reserved() {
                     return None;
                 }
@@ -117,12 +120,14 @@ impl ExpiryTimers {
             && let Some(KnownTimes { ttl, remaining, is_checkpointed }) = known_times(now, records, expiring)
         {
             let timer = self.set_timer(now, expiring.clone(), ttl, remaining);
-            // If the log has a remaining time, the next renewal of a lease has to be logged too, to replace that time.
+            // If the log has a remaining time, the next renewal of a lease has to be logged too, to replace
+            // that time.
             timer.is_checkpointed = is_checkpointed;
         }
     }
 
-    /// Whether a sweep is worthwhile: the timers exceed the keys and leases with a TTL by more than a quarter, plus `allowed`.
+    /// Whether a sweep is worthwhile: the timers exceed the keys and leases with a TTL by more than a
+    /// quarter, plus `allowed`.
     fn has_stale_timers(&self, records: &Records, allowed: usize) -> bool {
         let collections = records.collections();
         let live = records.expiring().len() + collections.lease_count();
@@ -130,13 +135,13 @@ impl ExpiryTimers {
         if excess == 0 {
             return false;
         }
-        // `live` leaves out two kinds of valid timers, which cost more to count: those of unfinished restores, and those of the
-        // leases in the cluster's internal collection.
+        // `live` leaves out two kinds of valid timers, which cost more to count: those of unfinished
+        // restores, and those of the leases in the cluster's internal collection.
         excess > collections.staged().count() + collections.get(&Key::new(RING_COLLECTION)).lease_count()
     }
 
-    /// Removes stale timers while there are too many. It walks `checks`, the queue of timers by time, from where it last
-    /// stopped.
+    /// Removes stale timers while there are too many. It walks `checks`, the queue of timers by time, from
+    /// where it last stopped.
     pub(super) fn sweep(&mut self, records: &Records, steps: &mut usize) {
         while *steps > 0 && self.has_stale_timers(records, STALE_TIMERS_MAX) {
             *steps -= 1;
@@ -152,8 +157,9 @@ impl ExpiryTimers {
         }
     }
 
-    /// Hands the timers to `garbage`, which frees them gradually, when this node stops leading. Returns its samples of which
-    /// revision each collection had at which time. They are used to compact by age, and stay valid for a later term.
+    /// Hands the timers to `garbage`, which frees them gradually, when this node stops leading. Returns its
+    /// samples of which revision each collection had at which time. They are used to compact by age, and stay
+    /// valid for a later term.
     pub fn discard(self, garbage: &mut Garbage) -> EarlierSamples {
         garbage.add(self.timers.into_iter());
         garbage.add(self.checks.into_iter());

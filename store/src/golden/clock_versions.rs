@@ -1,4 +1,5 @@
-//! Pins the commands of feature level 7 that raise versions and keep locks, and a snapshot whose offset is negative.
+//! Pins the commands of feature level 7 that raise versions and keep locks, and a snapshot whose offset is
+//! negative.
 
 use super::line;
 use crate::admin::AdminStep;

@@ -1,4 +1,5 @@
-//! Pins the steps of the history, which need feature level 7, with every kind of event in a snapshot and in a digest.
+//! Pins the steps of the history, which need feature level 7, with every kind of event in a snapshot and in a
+//! digest.
 
 use super::line;
 use crate::admin::AdminStep;

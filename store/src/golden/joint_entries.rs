@@ -1,4 +1,5 @@
-//! Pins the request for a joint entry and its parts, of feature level 8, with their results and their effects.
+//! Pins the request for a joint entry and its parts, of feature level 8, with their results and their
+//! effects.
 
 use super::line;
 use crate::testing::{SESSION, TestLog, key, ticket};

@@ -1,4 +1,5 @@
-//! Pins the command of feature level 5 that opens a named session, its results, and the state that it adds to a snapshot.
+//! Pins the command of feature level 5 that opens a named session, its results, and the state that it adds to
+//! a snapshot.
 
 use super::line;
 use crate::testing::TestLog;

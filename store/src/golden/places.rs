@@ -1,5 +1,5 @@
-//! Pins the places of transactions, of feature level 8: in a conclusion, a finish and a joint part, and in the decision and
-//! the events that those leave in a snapshot and in a digest.
+//! Pins the places of transactions, of feature level 8: in a conclusion, a finish and a joint part, and in
+//! the decision and the events that those leave in a snapshot and in a digest.
 
 use super::line;
 use crate::history::{HistoryStep, Rules, Scope};

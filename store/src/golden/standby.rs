@@ -1,4 +1,5 @@
-//! Pins the steps of a standby and of a demotion, their results, and snapshots with a stage and after a promotion.
+//! Pins the steps of a standby and of a demotion, their results, and snapshots with a stage and after a
+//! promotion.
 
 use super::line;
 use crate::backup::{BackupEntry, BackupPosition};

@@ -53,11 +53,11 @@ impl EventAges {
         self.last_added = now;
     }
 
-    /// Removes one sample, whose events get the time of the next. It chooses the sample whose events lose the smallest fraction
-    /// of their age.
+    /// Removes one sample, whose events get the time of the next. It chooses the sample whose events lose the
+    /// smallest fraction of their age.
     fn merge(&mut self, now: Time) {
-        // The oldest event of the sample at `place` may have been applied just after the previous sample, and would get the time
-        // of the next. Adding `RESOLUTION` keeps the divisor above zero.
+        // The oldest event of the sample at `place` may have been applied just after the previous sample, and
+        // would get the time of the next. Adding `RESOLUTION` keeps the divisor above zero.
         let lost_fraction = |place: &usize| {
             let (previous_time, _) = self.samples[place - 1];
             let (next_time, _) = self.samples[place + 1];

@@ -41,13 +41,15 @@ fn loss_field(loss: Loss) -> u64 {
 }
 
 impl History {
-    /// Writes the revision of the rules, and then one item for each rule and its queue, named by the queue's position
-    /// (`place`).
+    /// Writes the revision of the rules, and then one item for each rule and its queue, named by the queue's
+    /// position (`place`).
     pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
-        // An item's name includes a collection. These items have none, but the writer still has that of the preceding items.
+        // An item's name includes a collection. These items have none, but the writer still has that of the
+        // preceding items.
         to.collection = Key::new(b"");
         let [first_place, _, _] = from.id;
-        // Item 0 has the revision, and the queues are numbered from 1. A slice that begins later has passed item 0.
+        // Item 0 has the revision, and the queues are numbered from 1. A slice that begins later has passed
+        // item 0.
         if self.revision > 0 && first_place == 0 {
             to.item(NO_KEY, NO_ID, &[self.revision, self.started], NO_VALUE)?;
         }
@@ -64,7 +66,8 @@ impl History {
             // The floor is the log index after which the queue is complete.
             fields.extend([floor.index, loss_field(floor.loss), queue.id]);
             fields.extend([queue.spared.first(), queue.events.first()]);
-            // A gap is a higher floor for one key, whose events were discarded before those of the other keys.
+            // A gap is a higher floor for one key, whose events were discarded before those of the other
+            // keys.
             for gap in &queue.gaps {
                 fields.extend([key_field(&gap.key), gap.floor.index, loss_field(gap.floor.loss)]);
             }
@@ -73,8 +76,9 @@ impl History {
         Ok(())
     }
 
-    /// Writes one item for each event. Every queue stores its events in two lists, `spared` and `events`. An item's name is the
-    /// position of its list among those of all queues, from 1, and the event's number in that list.
+    /// Writes one item for each event. Every queue stores its events in two lists, `spared` and `events`. An
+    /// item's name is the position of its list among those of all queues, from 1, and the event's number in
+    /// that list.
     pub(crate) fn digest_events(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         let [first_place, first_number, _] = from.id;
         for (place, (_, list)) in (1..).zip(self.lists()).filter(|(place, _)| *place >= first_place) {

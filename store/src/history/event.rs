@@ -8,7 +8,8 @@ use crate::value::Value;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The memory of an event besides its key and value. It must never change: replicas discard events by this count, and must agree.
+/// The memory of an event besides its key and value. It must never change: replicas discard events by this
+/// count, and must agree.
 pub(crate) const EVENT_BYTES: usize = 160;
 /// The same for a [`PlacedEntry`] besides its places.
 const PLACED_BYTES: usize = 96;
@@ -68,8 +69,8 @@ impl PlacedEntry {
     }
 }
 
-/// The [`PlacedEntry`] of each entry in a run of events, by ascending index. The encoding of an event is released, and
-/// has no room for it.
+/// The [`PlacedEntry`] of each entry in a run of events, by ascending index. The encoding of an event is
+/// released, and has no room for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacedEntries(Vec<(Index, Arc<PlacedEntry>)>);
 
@@ -138,7 +139,8 @@ pub enum Loss {
 /// Where a history begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floor {
-    /// The history has every change of the entries after this one. A watcher that has read up to this index can still continue.
+    /// The history has every change of the entries after this one. A watcher that has read up to this index
+    /// can still continue.
     pub index: Index,
     /// Why it does not reach further back.
     pub loss: Loss,

@@ -89,7 +89,8 @@ impl Queue {
         self.highest_floor(|gap| gap.key.as_bytes() == gap_name(key))
     }
 
-    /// The highest floor among the gaps that `counts` selects, or the queue's own floor if there is none (invariant 2).
+    /// The highest floor among the gaps that `counts` selects, or the queue's own floor if there is none
+    /// (invariant 2).
     fn highest_floor(&self, counts: impl Fn(&Gap) -> bool) -> Floor {
         let floors = self.gaps.iter().filter(|gap| counts(gap)).map(|gap| gap.floor);
         floors.max_by_key(|floor| floor.index).unwrap_or(self.floor)
@@ -115,13 +116,14 @@ impl Queue {
         self.spared.oldest().or(self.events.oldest())
     }
 
-    /// The events of the entries after `index`, in the order in which they were applied. Fails if some may be missing.
+    /// The events of the entries after `index`, in the order in which they were applied. Fails if some may be
+    /// missing.
     pub fn after(&self, index: Index) -> Result<impl Iterator<Item = &Event> + use<'_>, Floor> {
         self.after_for(index, &[Key::new(b"")])
     }
 
-    /// Like [`Queue::after`], but it fails only if events of keys with these prefixes may be missing. It does not filter the
-    /// events.
+    /// Like [`Queue::after`], but it fails only if events of keys with these prefixes may be missing. It does
+    /// not filter the events.
     pub fn after_for<'a>(
         &'a self,
         index: Index,

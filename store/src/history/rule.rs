@@ -28,10 +28,12 @@ pub struct Rule {
     pub scope: Scope,
     /// The start of those keys or names.
     pub prefix: Key,
-    /// The revision at which it was added. A rule that is removed and added again has another, and starts without events.
+    /// The revision at which it was added. A rule that is removed and added again has another, and starts
+    /// without events.
     pub created: Index,
-    /// The revision at which it was last written. If limits go from A to B and back to A, this makes the rule differ from its
-    /// first form, so it is logged again. A leader whose copy still says B then has an older revision, and cannot bring B back.
+    /// The revision at which it was last written. If limits go from A to B and back to A, this makes the rule
+    /// differ from its first form, so it is logged again. A leader whose copy still says B then has an older
+    /// revision, and cannot bring B back.
     pub changed: Index,
     /// How long an event is kept, unless it has to make room.
     pub retention_ms: u64,
@@ -40,7 +42,8 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Whether this key or name starts with the rule's prefix. If `name` is itself a prefix, the rule selects all under it.
+    /// Whether this key or name starts with the rule's prefix. If `name` is itself a prefix, the rule selects
+    /// all under it.
     #[inline]
     pub fn covers(&self, scope: Scope, name: &Key) -> bool {
         self.scope == scope && name.as_bytes().starts_with(self.prefix.as_bytes())

@@ -24,7 +24,8 @@ struct Segment {
     bytes: usize,
 }
 
-/// Consecutive events, oldest first. No segment is empty, and only the first and the last one may be less than full.
+/// Consecutive events, oldest first. No segment is empty, and only the first and the last one may be less
+/// than full.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     segments: VecDeque<Segment>,
@@ -66,7 +67,8 @@ impl Events {
         }
         let Some(last) = self.segments.back_mut() else { return };
         if last.events.len() == last.events.capacity() {
-            // It grows by a quarter. Doubling would leave more unused capacity than `Event::size_bytes` allows for.
+            // It grows by a quarter. Doubling would leave more unused capacity than `Event::size_bytes`
+            // allows for.
             let growth = 1 + last.events.len() / 4;
             let room = SEGMENT_EVENTS - last.events.len();
             last.events.reserve_exact(growth.min(room));
@@ -117,14 +119,16 @@ impl Events {
         (self.first..self.number_after(index)).rev().filter_map(|number| self.get(number))
     }
 
-    /// The log index of the last event with at most this version. The versions must ascend, as those of collections do.
+    /// The log index of the last event with at most this version. The versions must ascend, as those of
+    /// collections do.
     pub(crate) fn index_at_version(&self, version: Index) -> Option<Index> {
         let has_begun = |segment: &Segment| segment.events.front().is_some_and(|e| e.version <= version);
         let events = &self.segments.get(self.segments.partition_point(has_begun).checked_sub(1)?)?.events;
         Some(events.get(events.partition_point(|event| event.version <= version).checked_sub(1)?)?.index)
     }
 
-    /// The first event at which the sizes, summed from the oldest on, reach `bytes`. The newest event if they never do.
+    /// The first event at which the sizes, summed from the oldest on, reach `bytes`. The newest event if they
+    /// never do.
     pub(crate) fn at_bytes(&self, bytes: usize) -> Option<&Event> {
         let mut left = bytes;
         for segment in &self.segments {
@@ -163,8 +167,8 @@ impl Events {
         whole.sum::<usize>() - skipped.map(Event::size_bytes).sum::<usize>()
     }
 
-    /// Discards the events before this number. If that is beyond the end, the next event has this number. Whole segments go to
-    /// `garbage`, which frees them later, a few at a time.
+    /// Discards the events before this number. If that is beyond the end, the next event has this number.
+    /// Whole segments go to `garbage`, which frees them later, a few at a time.
     pub(crate) fn discard_before(&mut self, number: u64, garbage: &mut Garbage) {
         let (segment, place) = self.locate(number);
         let discarded: Vec<Segment> = self.segments.drain(..segment.min(self.segments.len())).collect();
@@ -178,7 +182,8 @@ impl Events {
             first.bytes -= freed;
             self.len -= place;
             self.bytes -= freed;
-            // Memory is given back once about a third of the capacity is unused, so that not every discard copies the segment.
+            // Memory is given back once about a third of the capacity is unused, so that not every discard
+            // copies the segment.
             let is_oversized = first.events.capacity() > first.events.len() / 2 * 3 + 1;
             if first.events.is_empty() {
                 self.segments.pop_front();
@@ -192,7 +197,8 @@ impl Events {
         self.first = self.first.max(number);
     }
 
-    /// Discards the events of the entries up to `index`. Returns the log index of the last discarded event, if there was one.
+    /// Discards the events of the entries up to `index`. Returns the log index of the last discarded event,
+    /// if there was one.
     pub(crate) fn discard_up_to(&mut self, index: Index, garbage: &mut Garbage) -> Option<Index> {
         let last = self.back_from(index).next()?.index;
         self.discard_before(self.number_after(index), garbage);

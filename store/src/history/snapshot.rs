@@ -95,8 +95,8 @@ impl SentEvents {
         self.next.get(&id).copied().unwrap_or(0).max(list.first())
     }
 
-    /// The size of the kept events that were recorded since the last call, or since the snapshot began. A snapshot that is
-    /// written to disk uses it to keep pace with new events.
+    /// The size of the kept events that were recorded since the last call, or since the snapshot began. A
+    /// snapshot that is written to disk uses it to keep pace with new events.
     pub(crate) fn take_new_bytes(&mut self, history: &History) -> usize {
         let mut bytes = 0;
         for (id, list) in history.lists() {
@@ -113,7 +113,8 @@ impl History {
         self.queues.iter().flat_map(Queue::lists)
     }
 
-    /// The history without its events. `None` if no rules were ever logged, so that earlier releases can read such a snapshot.
+    /// The history without its events. `None` if no rules were ever logged, so that earlier releases can read
+    /// such a snapshot.
     pub(crate) fn outline(&self) -> Option<Box<Outline>> {
         if self.revision == 0 {
             return None;
@@ -134,7 +135,8 @@ impl History {
         self.lists().map(|(id, list)| list.bytes_from(sent.next(id, list))).sum()
     }
 
-    /// Passes on unsent events with their list's number until `bytes_left` is used up. Returns whether all are sent.
+    /// Passes on unsent events with their list's number until `bytes_left` is used up. Returns whether all
+    /// are sent.
     pub(crate) fn send_events(
         &self,
         sent: &mut SentEvents,
@@ -174,11 +176,13 @@ pub(crate) struct IncomingHistory {
 }
 
 impl IncomingHistory {
-    /// Appends events to a list. Returns the size of the earlier ones that the sender has discarded since it sent them.
+    /// Appends events to a list. Returns the size of the earlier ones that the sender has discarded since it
+    /// sent them.
     pub(crate) fn install(&mut self, list: u64, run: EventRun) -> usize {
         let events = self.lists.entry(list).or_default();
         let bytes_before = events.bytes();
-        // The events are dropped at once, because nothing would free the garbage of an incomplete snapshot in slices.
+        // The events are dropped at once, because nothing would free the garbage of an incomplete snapshot in
+        // slices.
         events.discard_before(run.kept_from, &mut Garbage::default());
         let discarded_bytes = bytes_before - events.bytes();
         self.is_broken |= run.from != events.end();

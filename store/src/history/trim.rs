@@ -25,13 +25,16 @@ use std::collections::BTreeMap;
 const SAMPLES: usize = 16;
 /// A key with this many of the samples is hot. Together, the hot keys must have half of them.
 const HOT_SAMPLES_MIN: usize = 3;
-/// A trim of hot keys visits each event, so it ends after about this many. The next trim continues from there.
+/// A trim of hot keys visits each event, so it ends after about this many. The next trim continues from
+/// there.
 const VISITED_EVENTS_MAX: u64 = 16 << 10;
-/// A node that is short of memory cannot wait for more such trims than this. It trims all keys in one step instead.
+/// A node that is short of memory cannot wait for more such trims than this. It trims all keys in one step
+/// instead.
 const MEMORY_TRIMS_MAX: u64 = 8;
 /// The most gaps of a queue.
 const GAPS_MAX: usize = 8;
-/// A write that exceeds the rule's limit frees at least this fraction of the limit, so that few writes have to choose a trim.
+/// A write that exceeds the rule's limit frees at least this fraction of the limit, so that few writes have
+/// to choose a trim.
 const FREED_DIVISOR: usize = 16;
 /// An upper bound of the encoded length of a key.
 const KEY_LENGTH_BYTES: usize = 8;
@@ -45,8 +48,8 @@ pub struct Trim {
     pub up_to: Index,
     /// The reason, which a watcher that needed them gets to see.
     pub loss: Loss,
-    /// If there are any, only these keys lose their events. A long key is cut to a prefix (`gap_name`), and stands for all keys
-    /// that share it.
+    /// If there are any, only these keys lose their events. A long key is cut to a prefix (`gap_name`), and
+    /// stands for all keys that share it.
     pub hot_keys: Vec<Key>,
 }
 
@@ -58,8 +61,8 @@ impl Trim {
 }
 
 impl Queue {
-    /// The next trim towards freeing `bytes`, or `None` if the queue is empty. A trim of hot keys can free less, so the caller
-    /// checks again.
+    /// The next trim towards freeing `bytes`, or `None` if the queue is empty. A trim of hot keys can free
+    /// less, so the caller checks again.
     pub fn trim_for(&self, bytes: usize, loss: Loss) -> Option<Trim> {
         if let Some(trim) = self.choose_hot_key_trim(bytes, loss) {
             return Some(trim);
@@ -78,7 +81,8 @@ impl Queue {
         last.map(|event| event.index)
     }
 
-    /// A trim that discards only the events of hot keys. `None` if no key is hot, or if such trims would take too long.
+    /// A trim that discards only the events of hot keys. `None` if no key is hot, or if such trims would take
+    /// too long.
     fn choose_hot_key_trim(&self, bytes: usize, loss: Loss) -> Option<Trim> {
         let hot_keys = self.hot_keys();
         if hot_keys.is_empty() {
@@ -102,7 +106,8 @@ impl Queue {
         for sample in 0..SAMPLES {
             // Each sample lies in the middle of one of `SAMPLES` equal shares of the bytes.
             let offset = self.bytes() / (2 * SAMPLES) * (2 * sample + 1);
-            // A sample among the spared events counts for no key. So once those take half of the bytes, they are trimmed too.
+            // A sample among the spared events counts for no key. So once those take half of the bytes, they
+            // are trimmed too.
             let Some(offset) = offset.checked_sub(self.spared.bytes()) else { continue };
             let Some(event) = self.events.at_bytes(offset) else { continue };
             *counts.entry(gap_name(&event.key)).or_default() += 1;
@@ -114,9 +119,10 @@ impl Queue {
         counts.into_keys().map(Key::new).collect()
     }
 
-    /// Appends an event. The rule's limit in bytes holds for all queues of a node together, and logged trims normally keep it.
-    /// But if this queue alone exceeds it, its oldest events go at once: each small patch of a large value adds the whole value as
-    /// an event, so a burst of them can outrun any logged trim. `garbage` takes the discarded events, to free them later.
+    /// Appends an event. The rule's limit in bytes holds for all queues of a node together, and logged trims
+    /// normally keep it. But if this queue alone exceeds it, its oldest events go at once: each small patch
+    /// of a large value adds the whole value as an event, so a burst of them can outrun any logged trim.
+    /// `garbage` takes the discarded events, to free them later.
     pub(crate) fn push(&mut self, event: Event, garbage: &mut Garbage) {
         let index = event.index;
         self.events.push(event);
@@ -132,8 +138,8 @@ impl Queue {
         self.trim(&trim, garbage);
     }
 
-    /// Applies a trim. A floor rises only to the last discarded event and not to `up_to`, so that a watcher which has read that
-    /// event can still continue.
+    /// Applies a trim. A floor rises only to the last discarded event and not to `up_to`, so that a watcher
+    /// which has read that event can still continue.
     pub(crate) fn trim(&mut self, trim: &Trim, garbage: &mut Garbage) {
         if trim.hot_keys.is_empty() {
             self.trim_all_keys(trim.up_to, trim.loss, garbage);
@@ -169,7 +175,8 @@ impl Queue {
             }
         }
         self.events.discard_up_to(trim.up_to, garbage);
-        // A gap can be forgotten only by making its floor that of all keys. The oldest one costs the fewest events.
+        // A gap can be forgotten only by making its floor that of all keys. The oldest one costs the fewest
+        // events.
         while self.gaps.len() > GAPS_MAX
             && let Some(oldest) = self.gaps.iter().map(|gap| gap.floor).min_by_key(|floor| floor.index)
         {

@@ -36,7 +36,8 @@ pub(crate) struct Cursor<'a, F> {
     root: &'a Tree<F>,
     /// The ranks of those entries.
     ranks: Range<usize>,
-    /// The last leaf that was entered, with the rank of its first entry. Steps within it need no descent from the root.
+    /// The last leaf that was entered, with the rank of its first entry. Steps within it need no descent from
+    /// the root.
     leaf: Option<(&'a Leaf<F>, usize)>,
 }
 
@@ -45,7 +46,8 @@ impl<'a, F: Fields> Cursor<'a, F> {
         Cursor { root, ranks, leaf: None }
     }
 
-    /// A scan of one key, which is empty if the key is missing. It never leaves its leaf, so its ranks count from the leaf's start.
+    /// A scan of one key, which is empty if the key is missing. It never leaves its leaf, so its ranks count
+    /// from the leaf's start.
     pub(super) fn of_key(root: &'a Tree<F>, key: &Key) -> Cursor<'a, F> {
         let leaf = root.leaf(key);
         let ranks = match leaf.search(key) {
@@ -67,7 +69,8 @@ impl<'a, F: Fields> Cursor<'a, F> {
         Some(key)
     }
 
-    /// The number of its entries before `end`, or of all. An end in the current leaf needs no search from the root.
+    /// The number of its entries before `end`, or of all. An end in the current leaf needs no search from the
+    /// root.
     #[inline]
     pub(crate) fn len_before(&self, end: Option<&Key>) -> usize {
         let Some(end) = end else { return self.len() };
@@ -86,7 +89,8 @@ impl<'a, F: Fields> Cursor<'a, F> {
         first
     }
 
-    /// Passes the next entry, or the largest subtree that begins with it and whose summary `can_skip` accepts.
+    /// Passes the next entry, or the largest subtree that begins with it and whose summary `can_skip`
+    /// accepts.
     #[inline]
     pub(crate) fn step(
         &mut self,
@@ -117,7 +121,8 @@ impl<'a, F: Fields> Cursor<'a, F> {
         // The rank of the first entry of `tree`.
         let mut first_rank = 0;
         loop {
-            // A subtree that reaches beyond the scan cannot be skipped, because its summary counts other keys too.
+            // A subtree that reaches beyond the scan cannot be skipped, because its summary counts other keys
+            // too.
             let is_within_scan =
                 self.ranks.start <= first_rank && first_rank + tree.summary.len <= self.ranks.end;
             if is_within_scan && can_skip(tree.summary) {

@@ -35,13 +35,14 @@ pub(super) const ENTRIES_MAX: usize = 96;
 const SEARCH_STEP: usize = 8;
 /// A larger value keeps its own allocation, which log entries and responses share.
 pub(crate) const PACKED_BYTES_MAX: usize = 512;
-/// The memory of a long key beyond its bytes: the unused part of its slot, two reference counts and the allocator's rounding.
+/// The memory of a long key beyond its bytes: the unused part of its slot, two reference counts and the
+/// allocator's rounding.
 const LONG_KEY_BYTES: usize = 40;
-/// The most memory that is counted for an entry beyond its slot, key and value. With this cap, no entry counts more than in
-/// release 0.4, so data that fitted a node's memory limit then still fits.
+/// The most memory that is counted for an entry beyond its slot, key and value. With this cap, no entry
+/// counts more than in release 0.4, so data that fitted a node's memory limit then still fits.
 const EXTRA_BYTES_MAX: usize = 60;
-/// The most that is counted for the allocator's rounding of one block. The pages at the end of a large block are never touched,
-/// so they take no memory.
+/// The most that is counted for the allocator's rounding of one block. The pages at the end of a large block
+/// are never touched, so they take no memory.
 const ROUNDING_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +69,8 @@ pub(super) struct Leaf<F> {
     slots: Vec<Slot<F>>,
     packed: Vec<u8>,
     shared: Vec<Value>,
-    /// One list for each key with several versions, which has those after the oldest. `Slot::newer` says which list is whose.
+    /// One list for each key with several versions, which has those after the oldest. `Slot::newer` says
+    /// which list is whose.
     #[allow(clippy::box_collection, reason = "most leaves have none, and pay only for a pointer")]
     newer: Option<Box<Vec<Vec<Version<F>>>>>,
 }
@@ -83,8 +85,9 @@ impl<F> Stored<'_, F> {
 }
 
 impl LiveMemory {
-    /// The memory of one entry, and what the allocator's size classes add to it. For example, a short key with a value of 120
-    /// bytes counts its slot, its own bytes, the 120 and 20 extra. It has no allocation of its own, and so no rounding.
+    /// The memory of one entry, and what the allocator's size classes add to it. For example, a short key
+    /// with a value of 120 bytes counts its slot, its own bytes, the 120 and 20 extra. It has no allocation
+    /// of its own, and so no rounding.
     fn of(slot_bytes: usize, key: &Key, value_bytes: usize) -> LiveMemory {
         let rounding = |bytes: usize| (block_capacity::<u8>(bytes) - bytes).min(ROUNDING_BYTES_MAX);
         // Unused capacity and the allocator's free blocks add a sixth to a small value.
@@ -105,7 +108,8 @@ impl LiveMemory {
 }
 
 impl<F: Copy + Default> Leaf<F> {
-    /// Appends the entries of `source` at `positions`. Their oldest versions are copied, and their newer ones are moved.
+    /// Appends the entries of `source` at `positions`. Their oldest versions are copied, and their newer ones
+    /// are moved.
     pub(super) fn append(&mut self, source: &mut Leaf<F>, positions: Range<usize>) {
         let value_sizes =
             positions.clone().filter_map(|position| Some(source.entry(position).value?.as_bytes().len()));
@@ -131,7 +135,8 @@ impl<F: Copy + Default> Leaf<F> {
 
     /// The position of a key, or the one at which it would be inserted.
     ///
-    /// Most leaves are not in the CPU's cache. Linear steps let their misses overlap, which those of a binary search cannot.
+    /// Most leaves are not in the CPU's cache. Linear steps let their misses overlap, which those of a binary
+    /// search cannot.
     pub(super) fn search(&self, key: &Key) -> Result<usize, usize> {
         let mut position = 0;
         for step in [SEARCH_STEP, 1] {
@@ -188,12 +193,14 @@ impl<F: Copy + Default> Leaf<F> {
         }
     }
 
-    /// Keeps only the versions with these numbers, of which there is at least one. Version 0 is in the slot, and version `n` is
-    /// `newer[n - 1]`. For example, keeping `2..4` moves version 2 into the slot, and leaves only version 3 in `newer`.
+    /// Keeps only the versions with these numbers, of which there is at least one. Version 0 is in the slot,
+    /// and version `n` is `newer[n - 1]`. For example, keeping `2..4` moves version 2 into the slot, and
+    /// leaves only version 3 in `newer`.
     pub(super) fn retain_versions(&mut self, position: usize, kept: Range<usize>) {
         let mut newer = self.take_newer(position);
         newer.truncate(kept.end - 1);
-        // This takes out the versions from 1 to `kept.start`, if there are any. The last of them is kept, and moves into the slot.
+        // This takes out the versions from 1 to `kept.start`, if there are any. The last of them is kept, and
+        // moves into the slot.
         if let Some(oldest) = newer.drain(..kept.start).next_back() {
             self.set_oldest(position, oldest);
         }
@@ -203,8 +210,8 @@ impl<F: Copy + Default> Leaf<F> {
         self.set_newer(position, newer);
     }
 
-    /// Replaces all versions of a key. The slot takes the caller's copy of the key, so that a long key shares one allocation with
-    /// the copies in its TTL and its timer.
+    /// Replaces all versions of a key. The slot takes the caller's copy of the key, so that a long key shares
+    /// one allocation with the copies in its TTL and its timer.
     pub(super) fn replace(&mut self, position: usize, key: &Key, version: Version<F>) {
         self.slots[position].key = key.clone();
         self.set_oldest(position, version);
@@ -282,10 +289,11 @@ impl<F: Copy + Default> Leaf<F> {
         self.shrink();
     }
 
-    /// Lets `heap` move the allocations of the entries from `from` on, to reduce fragmentation. Returns the key at which to
-    /// continue if `heap` ends the step early.
+    /// Lets `heap` move the allocations of the entries from `from` on, to reduce fragmentation. Returns the
+    /// key at which to continue if `heap` ends the step early.
     ///
-    /// A key may have any number of versions, so only the oldest and the newest are moved. Compaction frees the others.
+    /// A key may have any number of versions, so only the oldest and the newest are moved. Compaction frees
+    /// the others.
     pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
         move_buffer(&mut self.slots, heap);
         move_buffer(&mut self.packed, heap);
@@ -313,14 +321,15 @@ impl<F: Copy + Default> Leaf<F> {
 
     /// If the leaf is full, keeps its lower part, and returns the upper part with its first key.
     ///
-    /// The sizes of the parts vary. Equal halves would all grow through the allocator's size classes at the same time, and leave
-    /// the pages of each class nearly empty.
+    /// The sizes of the parts vary. Equal halves would all grow through the allocator's size classes at the
+    /// same time, and leave the pages of each class nearly empty.
     pub(super) fn split_if_full(&mut self) -> Option<(Key, Leaf<F>)> {
         let len = self.len();
         if len < ENTRIES_MAX {
             return None;
         }
-        // The lower part gets between a quarter and three quarters. This crate has no random numbers, so a key's hash decides.
+        // The lower part gets between a quarter and three quarters. This crate has no random numbers, so a
+        // key's hash decides.
         let lower_len = len / 4 + scramble(&self.slots[ENTRIES_MAX - 1].key) % (len / 2);
         let mut whole = core::mem::take(self);
         let mut upper = Leaf::default();
@@ -385,7 +394,8 @@ impl<F: Copy + Default> Leaf<F> {
     }
 }
 
-/// A number that looks random, but depends only on the key. The factor is the usual one of multiplicative hashing.
+/// A number that looks random, but depends only on the key. The factor is the usual one of multiplicative
+/// hashing.
 fn scramble(key: &Key) -> usize {
     let mut hash: usize = 0;
     for byte in key.as_bytes() {
@@ -394,8 +404,9 @@ fn scramble(key: &Key) -> usize {
     hash
 }
 
-/// The number of elements that fit into the block which an allocator takes for `len` of them. Allocators have four sizes for each
-/// doubling, such as 160, 192, 224 and 256 bytes. So 17 elements of 8 bytes get a block of 160 bytes, which has room for 20.
+/// The number of elements that fit into the block which an allocator takes for `len` of them. Allocators have
+/// four sizes for each doubling, such as 160, 192, 224 and 256 bytes. So 17 elements of 8 bytes get a block
+/// of 160 bytes, which has room for 20.
 fn block_capacity<T>(len: usize) -> usize {
     let bytes = len * size_of::<T>();
     let size_step = (bytes.next_power_of_two() / 8).max(1);

@@ -32,7 +32,8 @@ use core::ops::Bound;
 
 /// A leaf with fewer entries is merged with its neighbour.
 pub(super) const ENTRIES_MIN: usize = ENTRIES_MAX / 8;
-/// An inner node that reaches this size is split. It is small in unit tests, so that they reach several levels with few keys.
+/// An inner node that reaches this size is split. It is small in unit tests, so that they reach several
+/// levels with few keys.
 const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 32 };
 /// An inner node with fewer children is merged with its neighbour.
 const CHILDREN_MIN: usize = if cfg!(test) { 2 } else { 8 };
@@ -178,7 +179,8 @@ impl<F: Fields> Tree<F> {
         }
     }
 
-    /// Lets `edit_leaf` insert, change or remove the entry of `key` in its leaf, and then repairs the tree. `self` is the root.
+    /// Lets `edit_leaf` insert, change or remove the entry of `key` in its leaf, and then repairs the tree.
+    /// `self` is the root.
     pub(super) fn edit(&mut self, key: &Key, edit_leaf: impl FnOnce(&mut Leaf<F>) -> EntryChange) {
         let change = self.edit_subtree(key, edit_leaf);
         if change.inserts_or_removes() {
@@ -210,7 +212,8 @@ impl<F: Fields> Tree<F> {
         change
     }
 
-    /// Splits a full root, or replaces one that has a single child. Only this changes the depth (invariant 1).
+    /// Splits a full root, or replaces one that has a single child. Only this changes the depth
+    /// (invariant 1).
     fn adjust_height(&mut self) {
         if let Some((bound, upper)) = self.split_if_full() {
             let lower = core::mem::take(self);
@@ -291,8 +294,9 @@ impl<F: Fields> Tree<F> {
         Some((bound, Tree::new(upper)))
     }
 
-    /// One step of defragmentation: lets `heap` move the allocations of the entries from `from` on, so that sparsely used
-    /// memory can be freed (see `crate::defragment`). If `heap` ends the step early, returns the key at which to continue.
+    /// One step of defragmentation: lets `heap` move the allocations of the entries from `from` on, so that
+    /// sparsely used memory can be freed (see `crate::defragment`). If `heap` ends the step early, returns
+    /// the key at which to continue.
     pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
         match &mut self.node {
             Node::Leaf(leaf) => leaf.defragment(from, heap),
@@ -300,7 +304,8 @@ impl<F: Fields> Tree<F> {
                 move_buffer(bounds, heap);
                 move_buffer(children, heap);
                 for bound in bounds.iter_mut() {
-                    // A bound begins as a clone that shares the bytes of a leaf's key, and shared bytes cannot be moved.
+                    // A bound begins as a clone that shares the bytes of a leaf's key, and shared bytes
+                    // cannot be moved.
                     bound.unshare();
                     bound.defragment(heap);
                 }

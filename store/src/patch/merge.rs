@@ -18,8 +18,8 @@ fn put_member(out: &mut Vec<u8>, (name, value): (&[u8], &[u8])) {
     put_slice(out, value);
 }
 
-/// The encoding of `target` with `patch` merged into it. It recurses as deep as the patch is nested, and fails if it would
-/// process more bytes than `work` has left.
+/// The encoding of `target` with `patch` merged into it. It recurses as deep as the patch is nested, and
+/// fails if it would process more bytes than `work` has left.
 pub(super) fn apply(target: Option<&[u8]>, patch: &[u8], work: &mut Budget) -> Result<Vec<u8>, PatchError> {
     // Only objects are merged. Anything else, including a list, replaces the target.
     if patch.first() != Some(&OBJECT) {

@@ -38,7 +38,8 @@ pub(super) fn parse(list: &Value) -> Result<Vec<(Pointer<'_>, Operation<'_>)>, P
     Ok(all)
 }
 
-/// Whether a patch has a `copy`, which is the only operation that adds bytes which the patch does not carry itself.
+/// Whether a patch has a `copy`, which is the only operation that adds bytes which the patch does not carry
+/// itself.
 pub(super) fn has_copy(list: &Value) -> bool {
     parse(list).is_ok_and(|all| all.iter().any(|(_, operation)| matches!(operation, Operation::Copy(_))))
 }
@@ -85,7 +86,8 @@ fn parse_one(object: &[u8]) -> Result<(Pointer<'_>, Operation<'_>), PatchReason>
     }
 }
 
-/// The encoding of `document` after all operations of `list`. `work` limits the bytes that they process in total.
+/// The encoding of `document` after all operations of `list`. `work` limits the bytes that they process in
+/// total.
 pub(super) fn apply(document: &[u8], list: &Value, work: &mut Budget) -> Result<Vec<u8>, PatchError> {
     // Each `copy` can double the document, so the copied bytes have a limit of their own.
     let mut copies = Budget { bytes_left: COPIED_BYTES_MAX, exceeded: PatchReason::TooMuchCopied };
@@ -186,7 +188,8 @@ pub(super) fn exact_integer(double: f64) -> Option<BigInt> {
         // The fraction of an infinity or a NaN is a NaN.
         return None;
     }
-    // The double is 1.mantissa times 2 to its exponent. It is a whole number, so that exponent is not negative.
+    // The double is 1.mantissa times 2 to its exponent. It is a whole number, so that exponent is not
+    // negative.
     let bits = double.abs().to_bits();
     let exponent = (bits >> MANTISSA_BITS) - EXPONENT_BIAS;
     let leading_one: u64 = 1 << MANTISSA_BITS;

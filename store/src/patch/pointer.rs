@@ -182,8 +182,8 @@ impl<'d> Place<'d> {
             put_slice(&mut new_entry, value);
         }
 
-        // The lengths of the enclosing values change, and with them possibly the size of their own prefixes. So the edits are
-        // computed from the inside out, which is from the back of the document to its front.
+        // The lengths of the enclosing values change, and with them possibly the size of their own prefixes.
+        // So the edits are computed from the inside out, which is from the back of the document to its front.
         let mut added_bytes = new_entry.len();
         let mut removed_bytes = removed_end - entry.start;
         let mut edits = vec![(entry.start..removed_end, new_entry)];

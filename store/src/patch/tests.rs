@@ -218,7 +218,8 @@ fn growth_depth_and_work_are_bounded() {
     assert_eq!(patched(&value(&json!({})), &deep), Err(PatchReason::TooMuchWork));
 }
 
-/// Documents with few distinct names, and with strings whose lengths are near the first size step of a length prefix.
+/// Documents with few distinct names, and with strings whose lengths are near the first size step of a length
+/// prefix.
 fn any_data() -> impl Strategy<Value = Data> {
     let text = (100..130_usize).prop_map(|length| Data::String("x".repeat(length)));
     let leaf = prop_oneof![Just(Data::Null), (0..3).prop_map(|i: i32| Data::Int(i.into())), text];

@@ -50,7 +50,8 @@ impl Records {
                 if !existed {
                     return CommandResult::Aborted;
                 }
-                // The partition's history, from which watchers resume, gets an event unless the collection was already blank.
+                // The partition's history, from which watchers resume, gets an event unless the collection
+                // was already blank.
                 if loses_anything {
                     self.record_collection(name, version, Cause::CollectionDeleted);
                 }
@@ -73,7 +74,8 @@ impl Records {
             }
             AdminStep::Load { entries, .. } => {
                 let staged = staged_name(name);
-                // `BackupEntry::Key` is a key outside all collections, which must not be written under the staged copy's name.
+                // `BackupEntry::Key` is a key outside all collections, which must not be written under the
+                // staged copy's name.
                 for entry in entries.iter().filter(|entry| !matches!(entry, BackupEntry::Key { .. })) {
                     self.load(&staged, entry);
                 }
@@ -119,12 +121,13 @@ impl Records {
         self.resend_collection(&staged_name(name), &restored);
         // A quota that is set now takes precedence over the one in the backup.
         restored.quota = current_quota.or(restored.quota);
-        // The keys take this entry's version as their modification revision (invariant 3). No change events exist for those
-        // writes, so the collection's first readable revision must be the next one.
+        // The keys take this entry's version as their modification revision (invariant 3). No change events
+        // exist for those writes, so the collection's first readable revision must be the next one.
         let revision = self.raise_version(version, version.saturating_add(1));
         restored.set_mod_revisions(version);
         restored.restart_at(revision);
-        // A collection without keys, leases or a quota is not stored. Only its last revision is remembered (invariant 2).
+        // A collection without keys, leases or a quota is not stored. Only its last revision is remembered
+        // (invariant 2).
         if restored.is_droppable() {
             self.replace_collection(name, None);
             self.collections.record_drop(revision);
@@ -137,8 +140,9 @@ impl Records {
 
     /// Inserts or removes a whole collection. Returns whether there was one before.
     ///
-    /// It also makes outgoing snapshots send the collection again (`resend_collection`), notes the change in the change log
-    /// (`log_replacement`), and hands the old collection to the backups that still read it (`retire`).
+    /// It also makes outgoing snapshots send the collection again (`resend_collection`), notes the change in
+    /// the change log (`log_replacement`), and hands the old collection to the backups that still read it
+    /// (`retire`).
     fn replace_collection(&mut self, name: &Key, new: Option<Collection>) -> bool {
         if let Some(new) = &new {
             self.resend_collection(name, new);

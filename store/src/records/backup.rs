@@ -45,25 +45,28 @@ const ABSENT_KEY_BYTES: usize = 24;
 /// The most concurrent backups.
 const PINS_MAX: usize = 8;
 
-/// A view of the partition as it was at `summary.index`. It holds what has changed since, and shares the rest with `Records`.
+/// A view of the partition as it was at `summary.index`. It holds what has changed since, and shares the rest
+/// with `Records`.
 #[derive(Debug)]
 pub(crate) struct Pin {
     id: PinId,
-    /// Whether a backup reads this pin. Otherwise a client's snapshot reads it, and it covers only plain keys (`backup::cut`).
+    /// Whether a backup reads this pin. Otherwise a client's snapshot reads it, and it covers only plain keys
+    /// (`backup::cut`).
     is_of_backup: bool,
     summary: PinSummary,
     /// The locks that held a transaction's write when the pin was made.
     locks: BTreeMap<Key, Lock>,
-    /// The pinned state of single entries: the quotas, the locked keys, and the keys and leases that have changed since the
-    /// pin. `None` means that the entry did not exist.
+    /// The pinned state of single entries: the quotas, the locked keys, and the keys and leases that have
+    /// changed since the pin. `None` means that the entry did not exist.
     saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
-    /// For a saved key and its version, the earlier version that had started its TTL. The backup needs that to find the TTL's
-    /// age. For example, if version 10 sets a TTL on `a`, and version 15 overwrites `a` but keeps the TTL, `(a, 15)` maps to 10.
+    /// For a saved key and its version, the earlier version that had started its TTL. The backup needs that
+    /// to find the TTL's age. For example, if version 10 sets a TTL on `a`, and version 15 overwrites `a` but
+    /// keeps the TTL, `(a, 15)` maps to 10.
     ttl_starts: BTreeMap<(Key, Index), Index>,
     /// The saved TTL leases, from which the backup learns their remaining times.
     ttl_leases: BTreeMap<(Key, LeaseId), Lease>,
-    /// Whole collections that were replaced or removed since the pin, as they were at that moment. The pin reads them in place
-    /// of the current ones, and `saved` still overrides their entries.
+    /// Whole collections that were replaced or removed since the pin, as they were at that moment. The pin
+    /// reads them in place of the current ones, and `saved` still overrides their entries.
     kept: BTreeMap<Key, Arc<Collection>>,
     /// Approximate memory of all that the pin has saved or kept.
     saved_bytes: usize,
@@ -72,14 +75,16 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Whether this is the pin that a reader asks for, and is ready. A link's pin is ready once its locks are resolved.
+    /// Whether this is the pin that a reader asks for, and is ready. A link's pin is ready once its locks are
+    /// resolved.
     fn is_readable(&self, id: PinId, index: Index) -> bool {
         self.id == id && self.summary.index == index && self.link.as_ref().is_none_or(|link| link.is_resolved)
     }
 
     /// Saves the pinned state of an entry. Only the first call counts, because later ones see changed states.
     fn save(&mut self, position: BackupPosition, entry: Option<BackupEntry>) {
-        // An entry's size includes its key. An absent key has no entry, so its bytes are counted from the position.
+        // An entry's size includes its key. An absent key has no entry, so its bytes are counted from the
+        // position.
         let key_bytes = if let BackupPosition::Key(key) = &position { key.heap_bytes() } else { 0 };
         self.saved.entry(position).or_insert_with(|| {
             self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::size_bytes);
@@ -87,7 +92,8 @@ impl Pin {
         });
     }
 
-    /// Records that the write of `key` at `version` has kept the TTL of the version `started`, if the backup needs that.
+    /// Records that the write of `key` at `version` has kept the TTL of the version `started`, if the backup
+    /// needs that.
     fn save_ttl_start(&mut self, key: &Key, version: Index, started: Index) {
         // `pinned_ttl_start` assumes this case if it finds nothing.
         let has_own_ttl = started >= version;
@@ -102,8 +108,8 @@ impl Pin {
         }
     }
 
-    /// Whether the pin reads this collection from the current state, and so has to save its keys and leases before they change.
-    /// A pin leaves out the internal collections.
+    /// Whether the pin reads this collection from the current state, and so has to save its keys and leases
+    /// before they change. A pin leaves out the internal collections.
     fn reads_current_state(&self, name: &Key) -> bool {
         self.is_of_backup && is_of_clients(name) && !self.kept.contains_key(name)
     }
@@ -116,8 +122,9 @@ impl Pin {
         revision: Index,
         before: Option<VersionRef<'_>>,
     ) {
-        // A change can arrive here with a revision from before the pin, because a large deletion marks its keys gradually. Such
-        // a deletion is part of the pinned state, so the key's former state is not saved.
+        // A change can arrive here with a revision from before the pin, because a large deletion marks its
+        // keys gradually. Such a deletion is part of the pinned state, so the key's former state is not
+        // saved.
         if self.reads_current_state(name) && revision > self.summary.version_max {
             let (position, entry) = item_entry(name, key, before.map(|version| version.item(key)));
             self.save(position, entry);
@@ -147,8 +154,9 @@ impl Pin {
         }
     }
 
-    /// Keeps a collection that is dropped because it has become empty. Its former entries are in `saved`, which is all that a
-    /// plain backup needs. A delta finds changes collection by collection, so a link's pin needs even the empty one.
+    /// Keeps a collection that is dropped because it has become empty. Its former entries are in `saved`,
+    /// which is all that a plain backup needs. A delta finds changes collection by collection, so a link's
+    /// pin needs even the empty one.
     pub(super) fn keep_dropped_collection(&mut self, name: &Key, former: &Arc<Collection>) {
         if self.link.is_some() {
             self.keep_collection(name, former);
@@ -163,13 +171,15 @@ impl Pin {
         self.kept.into_values().filter_map(Arc::into_inner).for_each(|unused| unused.discard(garbage));
     }
 
-    /// The entry that a page has for a saved position, or `None` if it is absent. That is the saved state, unless one of the
-    /// `committed` transactions had locked the key. Then it is the lock's *intent*, the write that the transaction makes.
+    /// The entry that a page has for a saved position, or `None` if it is absent. That is the saved state,
+    /// unless one of the `committed` transactions had locked the key. Then it is the lock's *intent*, the
+    /// write that the transaction makes.
     fn resolve(&self, position: &BackupPosition, committed: &[TxId]) -> Option<BackupEntry> {
         if let BackupPosition::Key(key) = position
             && let Some(lock) = self.locks.get(key).filter(|lock| committed.contains(&lock.tx))
         {
-            // A write that keeps the key's TTL takes it from the saved state. Any other write brings its own TTL, or none.
+            // A write that keeps the key's TTL takes it from the saved state. Any other write brings its own
+            // TTL, or none.
             let ttl_ms = match (&lock.intent, self.saved.get(position)) {
                 (Intent::PutKeepingTtl(_), Some(Some(BackupEntry::Key { ttl_ms, .. }))) => *ttl_ms,
                 (intent, _) => intent.ttl_ms(),
@@ -183,8 +193,8 @@ impl Pin {
 }
 
 impl Records {
-    /// Pins the current state, whose last log entry is `index`. A repeated call keeps the first pin. Returns `None`
-    /// if the backup has a pin of a later round, or there are too many backups.
+    /// Pins the current state, whose last log entry is `index`. A repeated call keeps the first pin. Returns
+    /// `None` if the backup has a pin of a later round, or there are too many backups.
     pub fn pin(&mut self, id: PinId, index: Index) -> Option<PinSummary> {
         if let Some(pin) = self.pins.iter().find(|pin| pin.id.backup == id.backup && pin.id.round >= id.round)
         {
@@ -221,13 +231,15 @@ impl Records {
         self.pins.iter().filter(|pin| pin.is_of_backup).count() < PINS_MAX
     }
 
-    /// Builds a pin of the plain keys only, as a client's snapshot needs it. It copies the locks that hold a write (`Intent::Keep`
-    /// holds none), and saves their keys at once, so that `Pin::resolve` sees each of them.
+    /// Builds a pin of the plain keys only, as a client's snapshot needs it. It copies the locks that hold a
+    /// write (`Intent::Keep` holds none), and saves their keys at once, so that `Pin::resolve` sees each of
+    /// them.
     fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
         let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
         let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
-        // The summary names the transactions that hold these locks, and those whose commit this partition has recorded. From the
-        // summaries of all partitions, the backup finds out which lock holders had committed.
+        // The summary names the transactions that hold these locks, and those whose commit this partition has
+        // recorded. From the summaries of all partitions, the backup finds out which lock holders had
+        // committed.
         let commits =
             self.decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Committed(_)));
         let writers: BTreeSet<TxId> = locks.values().map(|lock| lock.tx).collect();
@@ -284,8 +296,8 @@ impl Records {
         self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| (pin.id.backup, pin.saved_bytes))
     }
 
-    /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`. `committed` lists the
-    /// transactions with pinned locks that had committed (invariant 2).
+    /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`.
+    /// `committed` lists the transactions with pinned locks that had committed (invariant 2).
     pub fn pinned_page(
         &self,
         (id, index): (PinId, Index),
@@ -299,7 +311,8 @@ impl Records {
         let mut current = self.current_entries(pin, after).peekable();
         let mut entries = Vec::new();
         let mut bytes = 0;
-        // Merges two sorted sequences: the saved positions and the current entries. For equal positions, the saved one is taken.
+        // Merges two sorted sequences: the saved positions and the current entries. For equal positions, the
+        // saved one is taken.
         loop {
             let comes_first =
                 |position: &&BackupPosition| current.peek().is_none_or(|(next, _)| *position <= next);
@@ -320,16 +333,18 @@ impl Records {
         }
     }
 
-    /// The current leases and keys after a position, in order. Those that the pin has not saved are unchanged since it was made.
-    /// A collection's key that has stored versions, but did not exist at the pin, is listed without an entry.
+    /// The current leases and keys after a position, in order. Those that the pin has not saved are unchanged
+    /// since it was made. A collection's key that has stored versions, but did not exist at the pin, is
+    /// listed without an entry.
     fn current_entries<'a>(
         &'a self,
         pin: &'a Pin,
         after: Option<&'a BackupPosition>,
     ) -> impl Iterator<Item = (BackupPosition, Option<BackupEntry>)> {
         let from_start = Some(Bound::Unbounded);
-        // Pages have the leases first, then the plain keys, then the keys of collections, and last the quotas, which are all
-        // saved. Each kind gets the collection or key at which it starts, or `None` if earlier pages have completed it.
+        // Pages have the leases first, then the plain keys, then the keys of collections, and last the
+        // quotas, which are all saved. Each kind gets the collection or key at which it starts, or `None` if
+        // earlier pages have completed it.
         let (leases_from, keys_from, items_from) = match after {
             None => (from_start, from_start, from_start),
             Some(BackupPosition::Lease(name, _)) => (Some(Bound::Included(name)), from_start, from_start),
@@ -352,8 +367,8 @@ impl Records {
         leases.chain(keys).chain(items)
     }
 
-    /// The collections of clients from `start` on, or none if it is `None`. Those that the pin has kept take the place of the
-    /// current ones.
+    /// The collections of clients from `start` on, or none if it is `None`. Those that the pin has kept take
+    /// the place of the current ones.
     fn pinned_collections<'a>(
         &'a self,
         pin: &'a Pin,
@@ -408,8 +423,8 @@ impl Records {
         }
     }
 
-    /// The version that started the TTL of a key which has `version` in a backup's pin. That is `version` itself, unless the
-    /// write with that version has kept an earlier TTL.
+    /// The version that started the TTL of a key which has `version` in a backup's pin. That is `version`
+    /// itself, unless the write with that version has kept an earlier TTL.
     pub fn pinned_ttl_start(&self, key: &Key, version: Index) -> Index {
         let is_unchanged = self.record(key).is_some_and(|record| record.version == version);
         let started = if is_unchanged {
@@ -420,7 +435,8 @@ impl Records {
         started.unwrap_or(version)
     }
 
-    /// The states of a TTL lease in the pins of backups, if it has ended or was replaced since they were made.
+    /// The states of a TTL lease in the pins of backups, if it has ended or was replaced since they were
+    /// made.
     pub fn pinned_ttl_leases(&self, name: &Key, id: LeaseId) -> impl Iterator<Item = &Lease> {
         self.pins.iter().filter_map(move |pin| {
             pin.ttl_leases.get(&(name.clone(), id)).or_else(|| pin.kept.get(name)?.lease(id))
@@ -428,7 +444,8 @@ impl Records {
     }
 }
 
-/// The last lease of the collection `name` that was read, if the previous page has ended at `after`, among its leases.
+/// The last lease of the collection `name` that was read, if the previous page has ended at `after`, among
+/// its leases.
 fn last_lease_read(after: Option<&BackupPosition>, name: &Key) -> Option<LeaseId> {
     let Some(BackupPosition::Lease(collection, id)) = after else { return None };
     if collection == name { Some(*id) } else { None }

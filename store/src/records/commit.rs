@@ -49,15 +49,16 @@ impl Records {
         ReadPoint { recovery_id: recovery_id(index), version: self.version_at(index) }
     }
 
-    /// Whether a key has a later version than `seen`. Versions never recur, so even a lagging replica can tell.
+    /// Whether a key has a later version than `seen`. Versions never recur, so even a lagging replica can
+    /// tell.
     pub fn is_overwritten(&self, key: &Key, seen: ObservedState) -> bool {
         let ObservedState::Version(version) = seen else { return false };
         self.record(key).is_some_and(|record| record.version > version)
     }
 
-    /// The keys that were overwritten since an action's transaction read them. With any, the leader can report the conflict
-    /// without logging the action. Returns none if an earlier sending may have had an outcome. `chosen` is the index of the
-    /// last decided entry.
+    /// The keys that were overwritten since an action's transaction read them. With any, the leader can
+    /// report the conflict without logging the action. Returns none if an earlier sending may have had an
+    /// outcome. `chosen` is the index of the last decided entry.
     pub fn overwritten_keys(&self, action: &Action, chosen: Index) -> Vec<Key> {
         // An earlier sending may have overwritten the keys itself, so its recorded outcome is the answer.
         if let Action::Conclude(conclusion) = action
@@ -65,9 +66,10 @@ impl Records {
         {
             return Vec::new();
         }
-        // `ConcludeOnce` promises that a denial holds for ever, and this one is not logged. So `find_verdict` has to prove that
-        // no sending has had an outcome. A restore could also bring the key's old version back, and only the horizon that it
-        // raises then refuses a late sending. A partition without `tx_state` has no horizon yet.
+        // `ConcludeOnce` promises that a denial holds for ever, and this one is not logged. So `find_verdict`
+        // has to prove that no sending has had an outcome. A restore could also bring the key's old version
+        // back, and only the horizon that it raises then refuses a late sending. A partition without
+        // `tx_state` has no horizon yet.
         if let Action::ConcludeOnce(conclusion) = action
             && (self.tx_state.is_none() || self.find_verdict(&conclusion.ticket, chosen).is_some())
         {
@@ -112,8 +114,8 @@ impl Records {
         tx.is_some_and(|tx| self.decisions.contains_key(&(tx.session, tx.seq)))
     }
 
-    /// The result of a conclusion that must not run, because its transaction is aborted, or its commit ID is recorded or may
-    /// have been forgotten. `None` means that it may run.
+    /// The result of a conclusion that must not run, because its transaction is aborted, or its commit ID is
+    /// recorded or may have been forgotten. `None` means that it may run.
     pub(super) fn find_prior_outcome(&self, conclusion: &Conclusion) -> Option<CommandResult> {
         if self.is_decided(conclusion.tx) {
             return Some(CommandResult::Aborted);
@@ -122,22 +124,26 @@ impl Records {
         self.find_outcome(conclusion.ticket.as_ref()?, self.applied)
     }
 
-    /// The answer to a sending whose commit ID is recorded or may have been forgotten, in a log that has `reached` this index.
+    /// The answer to a sending whose commit ID is recorded or may have been forgotten, in a log that has
+    /// `reached` this index.
     pub(super) fn find_outcome(&self, ticket: &CommitTicket, reached: Index) -> Option<CommandResult> {
         let CommitTicket { id, read, is_repeated } = *ticket;
         let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
-        // A sending that the client has marked as repeated must have read after every forgotten ID. A first sending may come
-        // from a slow transaction, so only the forgotten IDs that a repetition may have recorded count against it.
+        // A sending that the client has marked as repeated must have read after every forgotten ID. A first
+        // sending may come from a slow transaction, so only the forgotten IDs that a repetition may have
+        // recorded count against it.
         let forgotten = if is_repeated { horizon.ids } else { horizon.repeated_ids };
         match self.commits.status(&id) {
             IdStatus::Committed => Some(CommandResult::Committed),
-            // The ID cannot have been forgotten, so the commit is new. Without a read point, there is nothing to check.
+            // The ID cannot have been forgotten, so the commit is new. Without a read point, there is nothing
+            // to check.
             IdStatus::Missing if read.is_none_or(|read| was_read_after(read, forgotten, reached)) => None,
             IdStatus::Denied | IdStatus::Missing => Some(CommandResult::Conflict(Vec::new())),
         }
     }
 
-    /// Validates the keys of the decision partition, and commits if every change of them applies (invariant 1).
+    /// Validates the keys of the decision partition, and commits if every change of them applies
+    /// (invariant 1).
     pub(super) fn conclude(&mut self, version: Index, conclusion: &Conclusion) -> CommandResult {
         let Conclusion { tx, participants, ticket, accesses } = conclusion;
         let Validated { evaluated, intents } = match self.evaluate(accesses) {
@@ -157,8 +163,8 @@ impl Records {
         CommandResult::Evaluated(evaluated)
     }
 
-    /// Records the decision to commit, and writes the transaction's keys in this partition. `tx` is `None` if it has taken no
-    /// locks.
+    /// Records the decision to commit, and writes the transaction's keys in this partition. `tx` is `None` if
+    /// it has taken no locks.
     pub(super) fn install_commit(
         &mut self,
         version: Index,
@@ -183,8 +189,8 @@ impl Records {
                 }
             };
             self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants));
-            // Only a transaction with locks here has a start time on record. The conclusion has the final writes of those keys,
-            // so the locks are released without their intents.
+            // Only a transaction with locks here has a start time on record. The conclusion has the final
+            // writes of those keys, so the locks are released without their intents.
             if self.started_us(&tx).is_some() {
                 self.finish_tx(version, &tx, false);
             }
@@ -197,7 +203,8 @@ impl Records {
 
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
     pub(super) fn evaluate(&mut self, accesses: &Accesses) -> Result<Validated, Vec<Key>> {
-        // The partition keeps the highest time that it has seen of the logical clock which orders transactions.
+        // The partition keeps the highest time that it has seen of the logical clock which orders
+        // transactions.
         let clock_us = self.clock_us().max(accesses.clock_us);
         self.tx_state.get_or_insert_default().clock_us = clock_us;
 
@@ -245,11 +252,11 @@ impl Records {
         Ok(Validated { evaluated: Box::new(evaluated), intents })
     }
 
-    /// Makes sure that the commit with this ID is not applied from now on. Returns `Committed` if it was applied before,
-    /// `Aborted` if it certainly was not, and `Forgotten` if that is unknown.
+    /// Makes sure that the commit with this ID is not applied from now on. Returns `Committed` if it was
+    /// applied before, `Aborted` if it certainly was not, and `Forgotten` if that is unknown.
     pub(super) fn fence(&mut self, version: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
-        // As after a repetition, the first sending may still be on its way, and must not count as new once this ID is
-        // forgotten.
+        // As after a repetition, the first sending may still be on its way, and must not count as new once
+        // this ID is forgotten.
         let horizon = &mut self.tx_state.get_or_insert_default().horizon;
         horizon.last_repetition = version;
         let forgotten = horizon.ids;
@@ -265,14 +272,15 @@ impl Records {
     }
 }
 
-/// Whether a read saw at least this version of a log that has `reached` this index. It does not count if an operator has since
-/// forced the partition to recover without a quorum, which changes the recovery ID and may have lost commit IDs.
+/// Whether a read saw at least this version of a log that has `reached` this index. It does not count if an
+/// operator has since forced the partition to recover without a quorum, which changes the recovery ID and may
+/// have lost commit IDs.
 fn was_read_after(read: ReadPoint, version: Index, reached: Index) -> bool {
     read.recovery_id == recovery_id(reached) && read.version >= version
 }
 
-/// The write intent of one key, or `None` if it fails the transaction. `read` is the key's state, if the result has it, and
-/// `ttl_ms` is the TTL with which the key was written.
+/// The write intent of one key, or `None` if it fails the transaction. `read` is the key's state, if the
+/// result has it, and `ttl_ms` is the TTL with which the key was written.
 pub(super) fn intent_of_access(
     access: &Access,
     read: Option<&Record>,
@@ -288,8 +296,8 @@ pub(super) fn intent_of_access(
     };
     match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
         ChangeOutcome::Write(Some(value)) => Some(match change.ttl_effect() {
-            // `KeepOrStart` comes from `Change::AddOnNumberFor`, which no client can put into a transaction. It removes the TTL
-            // here, and must go on doing so, because a logged command keeps its effect.
+            // `KeepOrStart` comes from `Change::AddOnNumberFor`, which no client can put into a transaction.
+            // It removes the TTL here, and must go on doing so, because a logged command keeps its effect.
             TtlEffect::Remove | TtlEffect::KeepOrStart(_) => Intent::Put(value),
             TtlEffect::Start(ttl_ms) => Intent::PutFor(value, ttl_ms),
             TtlEffect::Restart => Intent::put(value, ttl_ms),

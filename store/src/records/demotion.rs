@@ -31,7 +31,8 @@ impl Records {
         matches!(self.versioning.restore, RestoreState::Demoted { .. })
     }
 
-    /// Whether a demotion refuses an action (invariant 1). Those that can only abort a transaction let its locks be released.
+    /// Whether a demotion refuses an action (invariant 1). Those that can only abort a transaction let its
+    /// locks be released.
     #[inline]
     pub fn is_fenced(&self, action: &Action) -> bool {
         self.is_demoted()
@@ -60,12 +61,14 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Empties a demoted partition if `stage` is later than its demotion, so that a standby's first load can begin in it.
+    /// Empties a demoted partition if `stage` is later than its demotion, so that a standby's first load can
+    /// begin in it.
     pub(super) fn discard_if_demoted(&mut self, version: Index, stage: u64) {
         if !self.is_demoted() || self.versioning.restore.stage() >= stage {
             return;
         }
-        // A transaction whose coordinator has died may still have locks. Its writes must not appear in the new data.
+        // A transaction whose coordinator has died may still have locks. Its writes must not appear in the
+        // new data.
         let mut holders: BTreeSet<TxId> = self.locks.values().map(|lock| lock.tx).collect();
         holders.extend(self.tx_state.iter().flat_map(|state| state.holders.keys()));
         for tx in &holders {

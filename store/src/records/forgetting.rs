@@ -27,8 +27,8 @@ impl Records {
         self.id_tables().filter_map(CommitIds::newest).max()
     }
 
-    /// The version at which the next slice ends, if the IDs up to `after` are forgotten already. A slice has about `len` IDs
-    /// of each table at most. `None` if all that are left fit into one.
+    /// The version at which the next slice ends, if the IDs up to `after` are forgotten already. A slice has
+    /// about `len` IDs of each table at most. `None` if all that are left fit into one.
     pub fn next_slice_of_commits(&self, after: Index, len: usize) -> Option<Index> {
         let end_of_slice = |ids: &CommitIds| ids.recorded_at(ids.count_up_to(after) + len);
         self.id_tables().filter_map(end_of_slice).min()
@@ -42,14 +42,15 @@ impl Records {
     pub(super) fn forget_commits(&mut self, up_to: Index) {
         let forget = |ids: &mut CommitIds| ids.forget_oldest(ids.count_up_to(up_to));
         let newest_without_point = forget(&mut self.commits);
-        // `tx_state` holds the horizon and `once_ids`. It exists only once the cluster has enabled them (feature level 4).
+        // `tx_state` holds the horizon and `once_ids`. It exists only once the cluster has enabled them
+        // (feature level 4).
         let Some(tx_state) = &mut self.tx_state else { return };
         let newest_with_point = forget(&mut tx_state.once_ids);
         if let Some(newest_forgotten) = newest_without_point.max(newest_with_point) {
             let horizon = &mut tx_state.horizon;
             horizon.ids = horizon.ids.max(newest_forgotten);
-            // A second horizon covers only the IDs that a client's declared retry may have recorded, whose first copy can
-            // still be on its way. No such ID is newer than the last entry of such a retry.
+            // A second horizon covers only the IDs that a client's declared retry may have recorded, whose
+            // first copy can still be on its way. No such ID is newer than the last entry of such a retry.
             horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
         }
     }

@@ -32,8 +32,9 @@ impl Cause {
 }
 
 impl Collection {
-    /// Whether deleting this collection is an event: it has keys, leases, a quota in bytes or uncompacted revisions. Its mere
-    /// existence cannot decide that, because replicas drop an emptied collection at different times.
+    /// Whether deleting this collection is an event: it has keys, leases, a quota in bytes or uncompacted
+    /// revisions. Its mere existence cannot decide that, because replicas drop an emptied collection at
+    /// different times.
     pub(super) fn has_anything_to_lose(&self) -> bool {
         !self.is_empty()
             || self.lease_count() > 0
@@ -43,14 +44,15 @@ impl Collection {
 }
 
 impl Records {
-    /// The part of [`Records::bytes`] that is past changes and can be freed: old revisions of collections, and events.
+    /// The part of [`Records::bytes`] that is past changes and can be freed: old revisions of collections,
+    /// and events.
     #[inline]
     pub fn history_bytes(&self) -> usize {
         self.collections.history_bytes() + self.history.bytes()
     }
 
-    /// The oldest revision that the leader keeps when it compacts a collection: one that a snapshot reads, or one that an
-    /// event of a rule may name.
+    /// The oldest revision that the leader keeps when it compacts a collection: one that a snapshot reads, or
+    /// one that an event of a rule may name.
     pub fn oldest_needed_revision(&self, name: &Key) -> Option<Index> {
         let queue = if is_of_clients(name) { self.history.queue(Scope::Collections, name) } else { None };
         // The revisions of all collections of a partition come from one sequence.
@@ -58,14 +60,16 @@ impl Records {
         named.map(|event| event.version).into_iter().chain(self.oldest_cut_revision()).min()
     }
 
-    /// About how much the events of an action exceed its own size: a small change of a large value records the whole value.
+    /// About how much the events of an action exceed its own size: a small change of a large value records
+    /// the whole value.
     #[inline]
     pub fn recorded_bytes(&self, action: &Action) -> usize {
         if self.history.queues().is_empty() {
             return 0;
         }
         let Action::Change { key, change, .. } = action else { return 0 };
-        // An unconditional put (`blind_write`) carries its value, which the event shares. A key without a rule has no event.
+        // An unconditional put (`blind_write`) carries its value, which the event shares. A key without a
+        // rule has no event.
         if change.blind_write(usize::MAX).is_some() || self.history.place(Scope::Keys, key).is_none() {
             return 0;
         }
@@ -78,8 +82,8 @@ impl Records {
         !self.history.queues().is_empty() && self.history.place(Scope::Keys, key).is_some()
     }
 
-    /// What the events of the current entry record, which applies a transaction's writes of these keys. `None` if none of
-    /// them has a history.
+    /// What the events of the current entry record, which applies a transaction's writes of these keys.
+    /// `None` if none of them has a history.
     pub(super) fn placed_entry<'a>(
         &self,
         tx: TxId,
@@ -94,7 +98,8 @@ impl Records {
         Some(Arc::new(PlacedEntry { tx, places: places.clone(), watermark, events }))
     }
 
-    /// Runs `write`, which writes or deletes this key and sets its TTL, and records the result if the key has a history.
+    /// Runs `write`, which writes or deletes this key and sets its TTL, and records the result if the key has
+    /// a history.
     #[inline]
     pub(super) fn with_event(&mut self, key: &Key, cause: Cause, write: impl FnOnce(&mut Records)) {
         let place =
@@ -106,7 +111,8 @@ impl Records {
         }
     }
 
-    /// Appends the key's state after a write to the queue at `place`. `existed` says whether it existed before the write.
+    /// Appends the key's state after a write to the queue at `place`. `existed` says whether it existed
+    /// before the write.
     fn record_key(&mut self, place: usize, key: &Key, cause: Cause, existed: bool) {
         let record = self.record(key);
         // Deleting a missing key changes nothing, and a restore records nothing (invariant 2).

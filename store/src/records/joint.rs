@@ -83,8 +83,9 @@ impl<'a> Predicted<'a> {
     }
 }
 
-/// Plans the entry for a commit that the operation `seq` of a session in `decider` has brought. `partitions` are those of its
-/// participants, in the same order, and `clock_us` is the time of the leader's logical clock.
+/// Plans the entry for a commit that the operation `seq` of a session in `decider` has brought. `partitions`
+/// are those of its participants, in the same order, and `clock_us` is the time of the leader's logical
+/// clock.
 pub fn plan_joint_entry<P: LedPartition>(
     (decider, seq): (PartitionId, SessionSeq),
     commit: &JointCommit,
@@ -140,8 +141,8 @@ fn is_recorded(led: &impl LedPartition, writes: &[(Key, Intent)]) -> bool {
     writes.iter().any(|(key, _)| led.records().has_history(key))
 }
 
-/// The places of a commit with these writes in each participant, if one of them becomes an event. Each such part repeats
-/// the list, so a commit over many partitions is declined.
+/// The places of a commit with these writes in each participant, if one of them becomes an event. Each such
+/// part repeats the list, so a commit over many partitions is declined.
 fn find_places<P: LedPartition>(
     commit: &JointCommit,
     partitions: &[P],
@@ -161,7 +162,8 @@ fn find_places<P: LedPartition>(
     if recorded * places.size_bytes() > JOINT_BYTES_MAX { Err(Obstacle::Decline) } else { Ok(Some(places)) }
 }
 
-/// Whether the partitions and their keys are in strictly ascending order, and the leader can compute every write.
+/// Whether the partitions and their keys are in strictly ascending order, and the leader can compute every
+/// write.
 fn is_well_formed(commit: &JointCommit) -> bool {
     let is_usable = |accesses: &Accesses| {
         accesses.keys.is_sorted_by(|a, b| a.key < b.key)
@@ -173,7 +175,8 @@ fn is_well_formed(commit: &JointCommit) -> bool {
         && !is_repeated
 }
 
-/// Whether a partition serves clients, and no undecided entry may close it or change the offset of its versions.
+/// Whether a partition serves clients, and no undecided entry may close it or change the offset of its
+/// versions.
 fn is_open(led: &impl LedPartition) -> bool {
     let upsets = |command: &Command| {
         matches!(
@@ -192,7 +195,8 @@ fn is_open(led: &impl LedPartition) -> bool {
 
 /// Checks invariant 3, for the attempts of one operation and for the sendings of one commit ID.
 ///
-/// An undecided `ForgetCommits` does no harm. The ID is proved new now, and no entry before this one will record it.
+/// An undecided `ForgetCommits` does no harm. The ID is proved new now, and no entry before this one will
+/// record it.
 fn check_is_new(
     deciding: &impl LedPartition,
     seq: &SessionSeq,
@@ -257,7 +261,8 @@ struct Effects {
     writes: SmallVec<Vec<(Key, Intent)>, 2>,
 }
 
-/// Evaluates a commit at the end of the log. The inner error has the keys that have changed since they were read.
+/// Evaluates a commit at the end of the log. The inner error has the keys that have changed since they were
+/// read.
 fn evaluate<P: LedPartition>(
     commit: &JointCommit,
     partitions: &[P],
@@ -319,7 +324,8 @@ fn evaluate<P: LedPartition>(
     Ok(Ok(effects))
 }
 
-/// The states of these sorted keys at the end of the partition's log, unless they have to be waited for (invariant 2).
+/// The states of these sorted keys at the end of the partition's log, unless they have to be waited for
+/// (invariant 2).
 fn predict<'a>(led: &'a impl LedPartition, keys: &[KeyAccess]) -> Result<PerKey<Predicted<'a>>, Obstacle> {
     let records = led.records();
     let is_taken = |accessed: &KeyAccess| {
@@ -378,7 +384,8 @@ fn predict<'a>(led: &'a impl LedPartition, keys: &[KeyAccess]) -> Result<PerKey<
 }
 
 impl Records {
-    /// Applies a part of a joint entry. The other parts are applied whatever happens here, so this refuses nothing.
+    /// Applies a part of a joint entry. The other parts are applied whatever happens here, so this refuses
+    /// nothing.
     pub(super) fn apply_joint(&mut self, version: Index, part: &JointPart) -> CommandResult {
         if let Some(places) = &part.places {
             self.placed = self.placed_entry(part.tx, places, part.writes.iter().map(|(key, _)| key));

@@ -38,7 +38,8 @@ impl Records {
         self.locks_in(span).filter(|(_, lock)| lock.intent != Intent::Keep).map(|(key, lock)| (key, lock.tx))
     }
 
-    /// The plain keys that have changed since a read point, up to the last log entry `index`. `None` if that is not known.
+    /// The plain keys that have changed since a read point, up to the last log entry `index`. `None` if that
+    /// is not known.
     pub fn changes_since(
         &self,
         since: ReadPoint,

@@ -45,7 +45,8 @@ impl Records {
 
     /// The transactions that hold locks.
     pub fn lock_holders(&self) -> BTreeSet<TxId> {
-        // `holders` has the transactions of `Action::Prepare`. Those of `Action::Lock` appear only in their locks.
+        // `holders` has the transactions of `Action::Prepare`. Those of `Action::Lock` appear only in their
+        // locks.
         let prepared = self.tx_state.iter().flat_map(|tx_state| tx_state.holders.keys().copied());
         self.locks.values().map(|lock| lock.tx).chain(prepared).collect()
     }
@@ -56,13 +57,14 @@ impl Records {
         self.locks_bytes == 0
     }
 
-    /// The start time of a lock's holder. The older of two transactions wins a conflict. It is `None` if the transaction holds no
-    /// lock, or has used [`Action::Lock`].
+    /// The start time of a lock's holder. The older of two transactions wins a conflict. It is `None` if the
+    /// transaction holds no lock, or has used [`Action::Lock`].
     pub fn started_us(&self, tx: &TxId) -> Option<u64> {
         Some(self.tx_state.as_ref()?.holders.get(tx)?.started_us)
     }
 
-    /// The latest time that this partition has seen of the Lamport clock from which transactions take their start times.
+    /// The latest time that this partition has seen of the Lamport clock from which transactions take their
+    /// start times.
     pub fn clock_us(&self) -> u64 {
         self.tx_state.as_ref().map_or(0, |tx_state| tx_state.clock_us)
     }
@@ -94,7 +96,8 @@ impl Records {
         exclusive_holder.into_iter().chain(sharers.into_iter().flatten().copied())
     }
 
-    /// `CommandResult::Locked` with the holder, if another transaction's lock prevents this action. `None` if it may run.
+    /// `CommandResult::Locked` with the holder, if another transaction's lock prevents this action. `None` if
+    /// it may run.
     #[inline]
     pub(super) fn find_lock(&self, action: &Action) -> Option<CommandResult> {
         if self.has_no_locks() {
@@ -126,7 +129,8 @@ impl Records {
         }
     }
 
-    /// Deletes a key whose TTL has expired. A locked key stays until its release, because the holder relies on its state.
+    /// Deletes a key whose TTL has expired. A locked key stays until its release, because the holder relies
+    /// on its state.
     pub(super) fn expire(&mut self, version: Index, key: &Key) {
         if !self.is_locked(key) {
             self.delete_expired(version, key);
@@ -140,7 +144,8 @@ impl Records {
         self.with_event(key, Cause::Expiry, |records| records.write(version, key, None));
     }
 
-    /// Releases a transaction's locks, and installs its write intents if it `commits`. `version` is that of the current entry.
+    /// Releases a transaction's locks, and installs its write intents if it `commits`. `version` is that of
+    /// the current entry.
     pub(super) fn finish_tx(&mut self, version: Index, tx: &TxId, commits: bool) {
         let exclusive: PerKey<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
@@ -148,11 +153,13 @@ impl Records {
             // `Intent::Keep` writes nothing, which is all that an abort leaves.
             let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };
             let has_expired = self.take_deferred_expiry(&key);
-            // If the key has expired under the lock and this transaction does not write it, it is deleted now.
+            // If the key has expired under the lock and this transaction does not write it, it is deleted
+            // now.
             if has_expired && intent == Intent::Keep {
                 self.delete_expired(version, &key);
             }
-            // Watchers see the deletion of an expired key as its expiry, and not as a write of the transaction.
+            // Watchers see the deletion of an expired key as its expiry, and not as a write of the
+            // transaction.
             let is_expiry = has_expired && intent == Intent::Delete;
             let cause = if is_expiry { Cause::Expiry } else { Cause::Transaction(Some(*tx)) };
             self.install(version, lock.version, &key, &intent, cause);
@@ -168,7 +175,8 @@ impl Records {
         self.placed = None;
     }
 
-    /// The last index up to `head` whose exclusive locks are all released. `head` is the last entry of the log.
+    /// The last index up to `head` whose exclusive locks are all released. `head` is the last entry of the
+    /// log.
     pub fn watermark(&self, head: Index) -> Index {
         self.watermark_without(head, None)
     }
@@ -177,12 +185,14 @@ impl Records {
     pub(super) fn watermark_without(&self, head: Index, tx: Option<TxId>) -> Index {
         let others = self.locks.values().filter(|lock| Some(lock.tx) != tx);
         let Some(oldest) = others.map(|lock| lock.version).min() else { return head };
-        // If the versions were raised since the lock was taken, the result is too low, which only delays a watch.
+        // If the versions were raised since the lock was taken, the result is too low, which only delays a
+        // watch.
         let entries_since = self.version_at(head).saturating_sub(oldest);
         head.saturating_sub(entries_since).saturating_sub(1)
     }
 
-    /// Releases a transaction's shared locks. An expired key is deleted if this was its last holder (invariant 3).
+    /// Releases a transaction's shared locks. An expired key is deleted if this was its last holder
+    /// (invariant 3).
     fn release_shared_locks(&mut self, version: Index, tx: &TxId) {
         let Some(tx_state) = &mut self.tx_state else { return };
         let Some(holder) = tx_state.holders.remove(tx) else { return };
@@ -201,8 +211,9 @@ impl Records {
         }
     }
 
-    /// The intent to install for a key: `intent` itself, with one exception. A put that keeps the key's TTL becomes a deletion if
-    /// that TTL has run out under the lock, because the new value would have expired with it.
+    /// The intent to install for a key: `intent` itself, with one exception. A put that keeps the key's TTL
+    /// becomes a deletion if that TTL has run out under the lock, because the new value would have expired
+    /// with it.
     pub(super) fn unless_expired(&self, key: &Key, intent: Intent) -> Intent {
         if matches!(intent, Intent::PutKeepingTtl(_)) && self.has_expired(key) {
             Intent::Delete
@@ -216,15 +227,17 @@ impl Records {
         self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }
 
-    /// Like `has_expired`, and also clears that mark. The caller has just released the key's last lock (invariant 3).
+    /// Like `has_expired`, and also clears that mark. The caller has just released the key's last lock
+    /// (invariant 3).
     fn take_deferred_expiry(&mut self, key: &Key) -> bool {
         self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key))
     }
 
     /// Applies a write intent, and records the change in the key's history if it has one.
     ///
-    /// For example, entry 40 locks a key, and entry 45 installs its intent. A new value gets `value_version`, 40, which the
-    /// transaction has learnt when it took the lock. A deletion gets `entry_version`, 45. Without a lock, the two are equal.
+    /// For example, entry 40 locks a key, and entry 45 installs its intent. A new value gets `value_version`,
+    /// 40, which the transaction has learnt when it took the lock. A deletion gets `entry_version`, 45.
+    /// Without a lock, the two are equal.
     pub(super) fn install(
         &mut self,
         entry_version: Index,
@@ -243,8 +256,8 @@ impl Records {
     fn write_intent(&mut self, entry_version: Index, value_version: Index, key: &Key, intent: &Intent) {
         match intent {
             Intent::Keep => {}
-            // A deleted key leaves no tombstone. Readers notice it only by the version of the partition's last removal, which the
-            // lock's older version might not raise.
+            // A deleted key leaves no tombstone. Readers notice it only by the version of the partition's
+            // last removal, which the lock's older version might not raise.
             Intent::Delete => self.write(entry_version, key, None),
             Intent::Put(value) => self.write(value_version, key, Some(value.clone())),
             Intent::PutKeepingTtl(value) => self.write_keeping_ttl(value_version, key, Some(value.clone())),

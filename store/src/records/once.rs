@@ -53,15 +53,16 @@ pub(super) enum Verdict {
 }
 
 impl Records {
-    /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome, so the commit may
-    /// run.
+    /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome, so
+    /// the commit may run.
     ///
-    /// `reached` is an index that the log has reached. The caller passes it in, because the records do not know of a salvage
-    /// until an entry follows it.
+    /// `reached` is an index that the log has reached. The caller passes it in, because the records do not
+    /// know of a salvage until an entry follows it.
     pub(super) fn find_verdict(&self, ticket: &OnceTicket, reached: Index) -> Option<CommandResult> {
         let tx_state = self.tx_state.as_ref();
         let horizon = tx_state.map_or(0, |tx_state| tx_state.horizon.ids);
-        // A point that this log has not reached is from another history, such as that of a later copy of the disks.
+        // A point that this log has not reached is from another history, such as that of a later copy of the
+        // disks.
         let is_covered = ticket.point.recovery_id == recovery_id(reached)
             && (horizon..=self.version_at(reached)).contains(&ticket.point.version);
         match tx_state.map_or(IdStatus::Missing, |tx_state| tx_state.once_ids.status(&ticket.id)) {
@@ -82,8 +83,8 @@ impl Records {
         CommandResult::Conflict(Vec::new())
     }
 
-    /// The result of a conclusion that must not run: its transaction was aborted already, or `find_verdict` has an answer.
-    /// `None` means that it may run.
+    /// The result of a conclusion that must not run: its transaction was aborted already, or `find_verdict`
+    /// has an answer. `None` means that it may run.
     pub(super) fn find_prior_verdict(&self, conclusion: &OnceConclusion) -> Option<CommandResult> {
         if self.is_decided(conclusion.tx) {
             return Some(CommandResult::Aborted);
@@ -102,8 +103,8 @@ impl Records {
                 return CommandResult::Conflict(changed);
             }
         };
-        // An update of a plain key may have been refused only because the transaction read outdated data in the collection. So
-        // the collection is checked in any case, and its denial is reported first.
+        // An update of a plain key may have been refused only because the transaction read outdated data in
+        // the collection. So the collection is checked in any case, and its denial is reported first.
         let mut in_collection = None;
         if let Some(part) = collection {
             if let Err(denial) = self.check_collection(part) {
@@ -113,7 +114,8 @@ impl Records {
                 in_collection = Some(self.edit_collection(version, part));
             }
         }
-        // `Evaluation::TooLarge` alone takes neither branch. Nothing was evaluated, so the commit has no outcome yet.
+        // `Evaluation::TooLarge` alone takes neither branch. Nothing was evaluated, so the commit has no
+        // outcome yet.
         if evaluated.evaluation == Evaluation::Refused || matches!(in_collection, Some(Err(_))) {
             self.record_verdict(version, ticket.id, Verdict::Denied);
         } else if evaluated.evaluation == Evaluation::Complete {
@@ -128,8 +130,8 @@ impl Records {
         }
     }
 
-    /// Checks that the keys and ranges that were read are unchanged, and that the *guards* hold: the locks and leases that the
-    /// commit requires its client to still have.
+    /// Checks that the keys and ranges that were read are unchanged, and that the *guards* hold: the locks
+    /// and leases that the commit requires its client to still have.
     fn check_collection(&self, part: &CollectionPart) -> Result<(), CollectionDenial> {
         let collection = self.collections.get(&part.name);
         let is_held = |guard: &&Guard| match guard {
@@ -139,7 +141,8 @@ impl Records {
             }
             // A lease that a restore has brought back had ended before, so its holder must not pass.
             Guard::Lease(id) => collection.lease(*id).is_some_and(|lease| !lease.is_revived()),
-            // Ranges are checked below. A changed range is a conflict and not a lost guard, because a retry can succeed.
+            // Ranges are checked below. A changed range is a conflict and not a lost guard, because a retry
+            // can succeed.
             Guard::Range(_) => true,
         };
         if let Some(lost) = part.guards.iter().find(|guard| !is_held(guard)) {

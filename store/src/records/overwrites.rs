@@ -8,7 +8,8 @@ use crate::change::{Change, ValueChange};
 use crate::command::Action;
 use crate::key::Key;
 
-/// The bytes that a change carries for the new value. A test-and-set also carries the old one, which is not stored.
+/// The bytes that a change carries for the new value. A test-and-set also carries the old one, which is not
+/// stored.
 fn written_bytes(change: &Change) -> usize {
     if let Change::TestAndSet { new, .. } = change {
         return new.as_bytes().len();
@@ -32,7 +33,8 @@ impl Records {
         } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
             keys.iter().all(|(key, _, intent)| fits(key, intent.size_bytes()))
         } else if let Some(accesses) = action.accesses() {
-            // A transaction prepares or commits. A commit can also edit a collection, which keeps old versions and so always grows.
+            // A transaction prepares or commits. A commit can also edit a collection, which keeps old
+            // versions and so always grows.
             action.edit().is_none() && accesses.keys.iter().all(|k| fits(&k.key, k.access.size_bytes()))
         } else {
             false

@@ -23,9 +23,9 @@ impl Records {
         self.replaced = if is_wanted { Some(self.take_replaced()) } else { None };
     }
 
-    /// The keys that were written since the last call. A large deletion stores its tombstones in the background, and each of
-    /// its keys is reported only then. The keys of a collection that is restored, deleted or dropped as a whole are not
-    /// reported.
+    /// The keys that were written since the last call. A large deletion stores its tombstones in the
+    /// background, and each of its keys is reported only then. The keys of a collection that is restored,
+    /// deleted or dropped as a whole are not reported.
     pub fn take_replaced(&mut self) -> Vec<Replaced> {
         self.replaced.as_mut().map(core::mem::take).unwrap_or_default()
     }

@@ -42,7 +42,8 @@ impl Records {
         self.versioning.restore
     }
 
-    /// Whether a restore is in progress or the ring is a standby, so that no client may see or change the partition.
+    /// Whether a restore is in progress or the ring is a standby, so that no client may see or change the
+    /// partition.
     pub fn is_restoring(&self) -> bool {
         self.versioning.restore.is_closed()
     }
@@ -52,7 +53,8 @@ impl Records {
         self.is_restoring() && !collection.is_ring_collection()
     }
 
-    /// Whether it is open and has a client's key, lease or lock. What an unfinished restore has loaded does not count.
+    /// Whether it is open and has a client's key, lease or lock. What an unfinished restore has loaded does
+    /// not count.
     pub fn is_in_use(&self) -> bool {
         !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.has_no_locks())
     }
@@ -65,10 +67,12 @@ impl Records {
         }
     }
 
-    /// An empty state whose log continues after `index`, and whose versions and revisions continue after `version`.
+    /// An empty state whose log continues after `index`, and whose versions and revisions continue after
+    /// `version`.
     pub fn starting_at(index: Index, version: Index) -> Records {
-        // `removed` is the version of the last removal of a plain key, and `record_drop` notes the same for collections.
-        // Whatever existed up to `version` thus counts as removed, and new collections start at that revision.
+        // `removed` is the version of the last removal of a plain key, and `record_drop` notes the same for
+        // collections. Whatever existed up to `version` thus counts as removed, and new collections start at
+        // that revision.
         let mut records = Records { removed: version, ..Records::default() };
         records.collections.record_drop(version);
         records.continue_at(index, version);
@@ -87,8 +91,8 @@ impl Records {
         version + raise
     }
 
-    /// An operator's command: moves a collection to a revision above `above`, and compacts it there. Revisions are versions, so
-    /// this raises the partition's offset too.
+    /// An operator's command: moves a collection to a revision above `above`, and compacts it there.
+    /// Revisions are versions, so this raises the partition's offset too.
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
         let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
         self.change_collection(name, |c, _| c.restart_at(version));
@@ -98,8 +102,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Applies one step of the restore `id`. `version` is that of the step's log entry, and the result has it as raised by the
-    /// step. A step that does not fit the partition's state is refused as aborted.
+    /// Applies one step of the restore `id`. `version` is that of the step's log entry, and the result has it
+    /// as raised by the step. A step that does not fit the partition's state is refused as aborted.
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
         let is_loading_this = self.versioning.restore == RestoreState::Loading(id);
         let was_open = !self.is_restoring();
@@ -114,16 +118,17 @@ impl Records {
                 let result = self.step_standby(version, id.run, step);
                 // The step was refused, or has applied only a part of its changes so far.
                 let CommandResult::Done { version: raised, .. } = result else { return result };
-                // A partition that was open and still is has been promoted from a standby earlier, so this step is a late
-                // repetition. It must not reach the code after the `match`, which would end the watches of clients.
+                // A partition that was open and still is has been promoted from a standby earlier, so this
+                // step is a late repetition. It must not reach the code after the `match`, which would end
+                // the watches of clients.
                 if was_open && !self.is_restoring() {
                     return result;
                 }
                 version = raised;
             }
-            // Beginning clears the partition, so it must hold nothing of clients (invariant 3), and must not be a standby's.
-            // The two steps differ only in their cap on `first_version`. `BeginHigh` is for the backup of a ring whose versions
-            // have already passed the lower cap.
+            // Beginning clears the partition, so it must hold nothing of clients (invariant 3), and must not
+            // be a standby's. The two steps differ only in their cap on `first_version`. `BeginHigh` is for
+            // the backup of a ring whose versions have already passed the lower cap.
             RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
                 if !self.is_in_use() && self.standby_state().is_none() && !self.is_demoted() =>
             {
@@ -156,9 +161,10 @@ impl Records {
                 return CommandResult::Aborted;
             }
         }
-        // A restore does not report the keys that it changes, so both records of changes for watchers start again: the
-        // *history*, which has the values, and the *change log*, which only names the keys. Watchers then list the keys again.
-        // But a `Finish` that is repeated late must not discard the history that the open partition has recorded since.
+        // A restore does not report the keys that it changes, so both records of changes for watchers start
+        // again: the *history*, which has the values, and the *change log*, which only names the keys.
+        // Watchers then list the keys again. But a `Finish` that is repeated late must not discard the
+        // history that the open partition has recorded since.
         let stays_open = was_open && !self.is_restoring();
         if !stays_open {
             self.history.restart(self.applied, &mut self.garbage);
@@ -167,8 +173,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Removes all plain keys, all collections except the ring's own (invariant 4), and the frozen views (*pins*) that backups
-    /// read.
+    /// Removes all plain keys, all collections except the ring's own (invariant 4), and the frozen views
+    /// (*pins*) that backups read.
     pub(super) fn clear(&mut self, version: Index) {
         self.pins.drain(..).for_each(|pin| pin.discard(&mut self.garbage));
         for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -176,13 +182,15 @@ impl Records {
         }
         self.forget_past(version);
         for (name, collection) in self.collections.clear(version) {
-            // This frees the collection gradually, and corrects the snapshots that are being sent to other replicas.
+            // This frees the collection gradually, and corrects the snapshots that are being sent to other
+            // replicas.
             self.retire(&name, collection);
         }
     }
 
-    /// Keeps transactions that began before `version` from relying on the discarded state. A key that they read as absent
-    /// counts as changed. And the partition no longer takes a missing commit ID as proof that such a commit was never applied.
+    /// Keeps transactions that began before `version` from relying on the discarded state. A key that they
+    /// read as absent counts as changed. And the partition no longer takes a missing commit ID as proof that
+    /// such a commit was never applied.
     pub(super) fn forget_past(&mut self, version: Index) {
         self.removed = version;
         if let Some(tx_state) = &mut self.tx_state {
@@ -193,8 +201,8 @@ impl Records {
 
     /// Stores one entry of a backup. `name` is the plain key, or the collection that the entry belongs to.
     ///
-    /// A snapshot may be on its way to another replica, and may have passed this entry's place. Loading into a collection has
-    /// no revision of its own, so the `resend_*` calls tell the snapshot what to send again.
+    /// A snapshot may be on its way to another replica, and may have passed this entry's place. Loading into
+    /// a collection has no revision of its own, so the `resend_*` calls tell the snapshot what to send again.
     pub(super) fn load(&mut self, name: &Key, entry: &BackupEntry) {
         match entry {
             BackupEntry::Key { value, version, ttl_ms, .. } => {

@@ -82,7 +82,8 @@ impl Records {
         self.collections.is_settled() && self.garbage.is_empty()
     }
 
-    /// Stores tombstones and frees memory until the steps are used up. A step takes about as long as writing one key.
+    /// Stores tombstones and frees memory until the steps are used up. A step takes about as long as writing
+    /// one key.
     pub fn settle(&mut self, steps: &mut usize) {
         self.garbage.free(steps);
         self.for_each_unsettled(|collection, observer| collection.settle(steps, observer));
@@ -127,13 +128,15 @@ impl Records {
         let (result, dropped) = collections.change(name, &mut dependents, |collection, observer| {
             let revision_before = collection.revision();
             let result = change(collection, observer);
-            // This entry has changed keys if it has raised the revision, and the collection's latest events have that revision.
-            // The first test alone is not enough, because an entry can raise the revision without changing a key.
+            // This entry has changed keys if it has raised the revision, and the collection's latest events
+            // have that revision. The first test alone is not enough, because an entry can raise the revision
+            // without changing a key.
             has_events = revision_before < version && collection.ends_with(version);
             result
         });
         if has_events {
-            // This is not the change log, but the history for watchers, which is kept if a configured rule covers the name.
+            // This is not the change log, but the history for watchers, which is kept if a configured rule
+            // covers the name.
             self.record_collection(name, version, Cause::CollectionChanged);
         }
         if let Some(dropped) = dropped {
@@ -148,16 +151,19 @@ impl Records {
             self.change_log.record_drop(self.applied, name);
         }
         if dropped.item_count() > 0 {
-            // It still stores deleted keys, which outgoing snapshots may have sent and which may be too many to free at once.
+            // It still stores deleted keys, which outgoing snapshots may have sent and which may be too many
+            // to free at once.
             self.retire(name, dropped);
         } else if !self.pins.is_empty() {
-            // There is nothing to send again or to free, but the pin of an incremental backup needs even an empty collection.
+            // There is nothing to send again or to free, but the pin of an incremental backup needs even an
+            // empty collection.
             let dropped = Arc::new(dropped);
             self.pins.iter_mut().for_each(|pin| pin.keep_dropped_collection(name, &dropped));
         }
     }
 
-    /// Notes in the change log that a collection was replaced or removed, or has changed in another way that has no event.
+    /// Notes in the change log that a collection was replaced or removed, or has changed in another way that
+    /// has no event.
     pub(super) fn log_replacement(&mut self, name: &Key) {
         if is_of_clients(name) {
             let changed_lease = None;
@@ -172,7 +178,8 @@ impl Records {
         }
     }
 
-    /// Disposes of a collection that was removed or replaced as a whole. Pins keep it for as long as they need it.
+    /// Disposes of a collection that was removed or replaced as a whole. Pins keep it for as long as they
+    /// need it.
     pub(super) fn retire(&mut self, name: &Key, former: Collection) {
         self.resend_collection(name, &former);
         let former = Arc::new(former);
@@ -183,10 +190,11 @@ impl Records {
         }
     }
 
-    /// Makes the outgoing snapshots send a collection again that is added or removed as a whole. If the collection is too large
-    /// for that, a snapshot that may have sent some of it is ended.
+    /// Makes the outgoing snapshots send a collection again that is added or removed as a whole. If the
+    /// collection is too large for that, a snapshot that may have sent some of it is ended.
     pub(super) fn resend_collection(&mut self, name: &Key, collection: &Collection) {
-        // `mark_collection` schedules all its keys and leases for sending, and returns false if the snapshot cannot continue.
+        // `mark_collection` schedules all its keys and leases for sending, and returns false if the snapshot
+        // cannot continue.
         let must_end = |snapshot: &mut OutgoingSnapshot| !snapshot.mark_collection(name, collection);
         for ended in self.outgoing.extract_if(.., must_end) {
             ended.discard(&mut self.garbage);

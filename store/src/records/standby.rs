@@ -46,8 +46,9 @@ use crate::restore::{RESTORED_VERSION_MAX, RestoreState, stage_id};
 use crate::standby::{EXPIRY_MARK, StagePhase, StagedChange, StandbyState, StandbyStep};
 use crate::value::Value;
 
-/// One `Apply` or `Promote` ends after so many changes or bytes. All replicas must use the same limits, because they decide the entry's
-/// effect. The count is lower in unit tests, which then need several slices for few keys.
+/// One `Apply` or `Promote` ends after so many changes or bytes. All replicas must use the same limits,
+/// because they decide the entry's effect. The count is lower in unit tests, which then need several slices
+/// for few keys.
 const SLICE_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 const SLICE_BYTES_MAX: usize = 1 << 20;
 /// Applying a staged change takes about as long as visiting this many keys.
@@ -55,14 +56,14 @@ const VISITS_PER_CHANGE: usize = 4;
 /// The point of a partition that holds no backup completely.
 const NO_POINT: u64 = 0;
 
-/// The name of the collection in which a stage's changes wait. It borrows the name under which a restore would load the ring's
-/// internal collection, which is free because that collection is never restored.
+/// The name of the collection in which a stage's changes wait. It borrows the name under which a restore
+/// would load the ring's internal collection, which is free because that collection is never restored.
 fn stage_name() -> Key {
     staged_name(&Key::new(RING_COLLECTION))
 }
 
-/// Encodes a change as an item of the stage's collection, whose items are applied in key order. Leases sort last, so that a
-/// lease is deleted only after the keys that were attached to it.
+/// Encodes a change as an item of the stage's collection, whose items are applied in key order. Leases sort
+/// last, so that a lease is deleted only after the keys that were attached to it.
 fn staged_item(change: &StagedChange) -> Option<CollectionItem> {
     let position = change.position();
     let sort_prefix = u8::from(matches!(position, BackupPosition::Lease(..)));
@@ -119,7 +120,8 @@ impl Records {
         let started_until = self.leases_started_until.take();
         let state = match (self.versioning.restore, step) {
             (RestoreState::Standby(state), _) => state,
-            // Only a partition without clients' data can become a standby's, because the first stage clears it.
+            // Only a partition without clients' data can become a standby's, because the first stage clears
+            // it.
             (RestoreState::None, StandbyStep::Reset { first_version }) if !self.is_in_use() => {
                 return done(self.begin_stage(version, NO_POINT, stage, *first_version));
             }
@@ -163,8 +165,8 @@ impl Records {
             }
             // A repetition: the stage is applied completely.
             StandbyStep::Apply if stage == state.point => done(version),
-            // A stage that is partly applied continues even after a forced recovery, because all its changes precede its first
-            // `Apply` in the log.
+            // A stage that is partly applied continues even after a forced recovery, because all its changes
+            // precede its first `Apply` in the log.
             StandbyStep::Apply if is_current || (stage == state.stage && is_partly_applied) => {
                 let is_complete = self.apply_slice(version);
                 let point = if is_complete { stage } else { state.point };
@@ -217,7 +219,8 @@ impl Records {
         let Some(item) = staged_item(change) else { return self.violate("a change has no encoding") };
         let name = stage_name();
         self.rewrite(version, &name, |staged| staged.load_item(&item));
-        // A snapshot that is being sent to another replica may have passed this key already, and has to send it again.
+        // A snapshot that is being sent to another replica may have passed this key already, and has to send
+        // it again.
         self.resend_history(&name, &item.key);
     }
 
@@ -246,8 +249,8 @@ impl Records {
         is_complete
     }
 
-    /// Changes a collection without events for watchers. Its revision moves to `version`, and so stays above those of the
-    /// loaded keys.
+    /// Changes a collection without events for watchers. Its revision moves to `version`, and so stays above
+    /// those of the loaded keys.
     fn rewrite<T>(&mut self, version: Index, name: &Key, change: impl FnOnce(&mut Collection) -> T) -> T {
         self.change_collection(name, |collection, _| {
             collection.restart_at(version);
@@ -260,8 +263,8 @@ impl Records {
         self.rewrite(version, name, |_| ());
     }
 
-    /// Writes one change to the data. Its lease is marked as *revived*: the lease may have ended in the source since the
-    /// backup, so it can no longer guard a commit (invariant 4).
+    /// Writes one change to the data. Its lease is marked as *revived*: the lease may have ended in the
+    /// source since the backup, so it can no longer guard a commit (invariant 4).
     fn apply_change(&mut self, version: Index, change: &StagedChange) {
         match change {
             StagedChange::Put(BackupEntry::Item { collection, item }) => {
@@ -320,23 +323,27 @@ impl Records {
         let first_token = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
         let version = self.renew_lock_tokens(first_token);
         self.start_ttls(version, now_ms);
-        // Collections that are created later start at this version, and earlier reads and commit IDs count as outdated.
+        // Collections that are created later start at this version, and earlier reads and commit IDs count as
+        // outdated.
         self.collections.record_drop(version);
         self.forget_past(version);
         version
     }
 
-    /// Gives new fencing tokens to the keys by which clients hold or await etcd-style locks. A token is the key's create
-    /// revision. They count from `first`, which is the entry's version. Returns the entry's new version.
+    /// Gives new fencing tokens to the keys by which clients hold or await etcd-style locks. A token is the
+    /// key's create revision. They count from `first`, which is the entry's version. Returns the entry's new
+    /// version.
     fn renew_lock_tokens(&mut self, first: Index) -> Index {
         let locks: Vec<_> =
             self.collections.of_clients().map(|(name, c)| (name.clone(), c.lock_items())).collect();
-        // Each collection counts its tokens from `first`, so as many versions are skipped as one collection needs.
+        // Each collection counts its tokens from `first`, so as many versions are skipped as one collection
+        // needs.
         let tokens = locks.iter().map(|(_, items)| ring::to_u64(items.len())).max().unwrap_or(0);
         let version = self.raise_version(first, first.saturating_add(tokens));
         for (name, items) in locks {
             self.move_revision(version, &name);
-            // A lock stays taken until its lease ends, but with a new token, because the source may have passed it on.
+            // A lock stays taken until its lease ends, but with a new token, because the source may have
+            // passed it on.
             for (token, item) in (first..).zip(items) {
                 let item = CollectionItem { create_revision: token, mod_revision: token, ..item };
                 self.replace_item(version, &name, &item.key, Some(&item));
@@ -345,8 +352,8 @@ impl Records {
         version
     }
 
-    /// A standby stores each key's Unix time of expiry in place of its TTL. This turns it into the remaining TTL, and deletes
-    /// the keys that have none left.
+    /// A standby stores each key's Unix time of expiry in place of its TTL. This turns it into the remaining
+    /// TTL, and deletes the keys that have none left.
     fn start_ttls(&mut self, version: Index, now_ms: u64) {
         let mut expired = Vec::new();
         for (key, (_, time_ms)) in &mut self.expiring {
@@ -360,8 +367,9 @@ impl Records {
         }
     }
 
-    /// The same for a slice of the leases that have their time of expiry in place of their TTL. One without time left
-    /// ends with its keys. No such lease is left up to `after`. Returns whether none is left at all.
+    /// The same for a slice of the leases that have their time of expiry in place of their TTL. One without
+    /// time left ends with its keys. No such lease is left up to `after`. Returns whether none is left at
+    /// all.
     fn start_ttl_leases(&mut self, version: Index, mut after: Option<(Key, LeaseId)>, now_ms: u64) -> bool {
         let mut changes = 0;
         loop {

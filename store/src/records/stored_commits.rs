@@ -52,7 +52,8 @@ impl Records {
         if let Some(conflict) = self.find_changed(keys) {
             return conflict;
         }
-        // No earlier entry has locked the keys, so their new values get this entry's version, and the transaction has no ID.
+        // No earlier entry has locked the keys, so their new values get this entry's version, and the
+        // transaction has no ID.
         let (entry_version, value_version, tx) = (version, version, None);
         for (key, _, intent) in keys {
             self.install(entry_version, value_version, key, intent, Cause::Transaction(tx));
@@ -75,8 +76,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Records that a transaction commits, unless it was aborted first. `seq` is this entry's number in its client
-    /// session, and also serves as the transaction's ID.
+    /// Records that a transaction commits, unless it was aborted first. `seq` is this entry's number in its
+    /// client session, and also serves as the transaction's ID.
     pub(super) fn decide(
         &mut self,
         version: Index,
@@ -85,7 +86,8 @@ impl Records {
         commit_id: Option<CommitId>,
     ) -> CommandResult {
         let decision_key = (seq.session, seq.seq);
-        // A session applies each number only once, so no earlier `Decide` has stored a decision here. It can only be an abort.
+        // A session applies each number only once, so no earlier `Decide` has stored a decision here. It can
+        // only be an abort.
         if self.decisions.contains_key(&decision_key) {
             return CommandResult::Aborted;
         }
@@ -102,7 +104,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Records that the commit with this ID is aborted, unless it has an outcome already. Returns the ID's outcome.
+    /// Records that the commit with this ID is aborted, unless it has an outcome already. Returns the ID's
+    /// outcome.
     pub(super) fn resolve(&mut self, version: Index, commit_id: CommitId) -> CommandResult {
         let is_committed = false;
         // `record` keeps an outcome that the ID already has, and returns the one that it has afterwards.

@@ -66,8 +66,9 @@ impl Records {
         significant(bytes)
     }
 
-    /// Like [`Records::work_bytes`] for an action, which is a client's command. `pending_bytes` is the most that earlier
-    /// entries, which are not applied yet, may write. The values that the action processes may have grown by that much.
+    /// Like [`Records::work_bytes`] for an action, which is a client's command. `pending_bytes` is the most
+    /// that earlier entries, which are not applied yet, may write. The values that the action processes may
+    /// have grown by that much.
     pub fn action_work_bytes(&self, action: &Action, pending_bytes: usize) -> usize {
         significant(match action {
             Action::Change { change: Change::Put { .. }, .. } => 0,
@@ -111,8 +112,8 @@ impl Records {
         })
     }
 
-    /// The work of the part of a transaction's commit that concerns a collection: checking the ranges that it has read, and its
-    /// edit.
+    /// The work of the part of a transaction's commit that concerns a collection: checking the ranges that it
+    /// has read, and its edit.
     fn part_work_bytes(&self, part: &CollectionPart, pending_bytes: usize) -> usize {
         let of_ranges = part.ranges().map(|read| self.collections.get(&part.name).guard_work_bytes(read));
         let of_edit =
@@ -140,8 +141,8 @@ impl Records {
         REMOVAL_BYTES * self.collections.get(collection).version_count()
     }
 
-    /// The present size of the values that an action updates in a collection. This estimates memory, not work: each of those
-    /// values stays in the history, beside its new version.
+    /// The present size of the values that an action updates in a collection. This estimates memory, not
+    /// work: each of those values stays in the history, beside its new version.
     pub fn updated_bytes(&self, action: &Action) -> usize {
         let Some((collection, edit)) = action.edit() else { return 0 };
         let stored =
@@ -151,7 +152,8 @@ impl Records {
 }
 
 impl Change {
-    /// The work of changing the value `current`, if the entries before the change may write up to `pending_bytes`.
+    /// The work of changing the value `current`, if the entries before the change may write up to
+    /// `pending_bytes`.
     pub(crate) fn work_bytes(&self, current: Option<ValueRef<'_>>, pending_bytes: usize) -> usize {
         let stored_bytes = || current.map_or(0, |v| v.as_bytes().len());
         let input_bytes_max =
@@ -171,7 +173,8 @@ impl Change {
             Change::AddDelOnList { remove, .. } => {
                 // An encoded item has at least two bytes.
                 let removed_items_max = remove.as_bytes().len() / 2;
-                // Each item of the list takes a logarithmic search among the items to remove. `+ 1` keeps `ilog2` from getting 0.
+                // Each item of the list takes a logarithmic search among the items to remove. `+ 1` keeps
+                // `ilog2` from getting 0.
                 let search_steps = (removed_items_max + 1).ilog2();
                 input_bytes_max().saturating_mul(2 + usize::try_from(search_steps).unwrap_or(usize::MAX))
             }
@@ -183,14 +186,15 @@ impl Change {
 /// The work of patching a document of this size, and of validating the result.
 fn patch_work_bytes(patch: &Patch, document_bytes: usize) -> usize {
     let (passes, patching_bytes_max) = match patch {
-        // A JSON Patch passes over the document once per operation, and is refused after `WORK_BYTES_MAX`. But a `move` makes
-        // two passes, of which that limit counts only one. So both numbers are doubled.
+        // A JSON Patch passes over the document once per operation, and is refused after `WORK_BYTES_MAX`.
+        // But a `move` makes two passes, of which that limit counts only one. So both numbers are doubled.
         Patch::Operations(list) => (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX),
         // A merge patch may pass over the document once for each of its levels.
         Patch::Merge(value) => (value.shape().depth, WORK_BYTES_MAX),
     };
-    // A single operation counts as two passes. With more, a later one also passes over what earlier `copy` operations have added
-    // to the document, which is at most `amplification_bytes`. For a merge patch, that is 0.
+    // A single operation counts as two passes. With more, a later one also passes over what earlier `copy`
+    // operations have added to the document, which is at most `amplification_bytes`. For a merge patch, that
+    // is 0.
     let copied_bytes = if passes > 2 { patch.amplification_bytes() } else { 0 };
     let grown_bytes = document_bytes.saturating_add(copied_bytes);
     let patching_bytes = grown_bytes.saturating_mul(passes).min(patching_bytes_max);

@@ -17,9 +17,11 @@ use crate::records::Records;
 use crate::value::ValueRef;
 
 impl Records {
-    /// About how many bytes an action adds at most to the remainder of a snapshot: its new values, and its events.
+    /// About how many bytes an action adds at most to the remainder of a snapshot: its new values, and its
+    /// events.
     pub fn snapshot_growth_bytes(&self, action: &Action) -> usize {
-        // What the action carries, what a patch may add beyond its own size, and the stored values that it modifies.
+        // What the action carries, what a patch may add beyond its own size, and the stored values that it
+        // modifies.
         let written_bytes = action.size_bytes() + action.amplification_bytes() + self.rewritten_bytes(action);
         // Only a key or collection whose history is kept has a queue, and gets an event.
         let event_bytes = |scope, name: &Key| match self.history.queue(scope, name) {

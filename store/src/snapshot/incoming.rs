@@ -41,8 +41,9 @@ impl IncomingSnapshot {
         self.next
     }
 
-    /// The size of the values, versions and events that later chunks have replaced or discarded since the last call. The caller
-    /// subtracts it from the bytes received, so that a key which is sent many times counts once.
+    /// The size of the values, versions and events that later chunks have replaced or discarded since the
+    /// last call. The caller subtracts it from the bytes received, so that a key which is sent many times
+    /// counts once.
     pub fn take_replaced_bytes(&mut self) -> usize {
         core::mem::take(&mut self.replaced_bytes)
     }
@@ -107,11 +108,11 @@ impl IncomingSnapshot {
         self.collections.entry(name).or_default()
     }
 
-    /// Applies one change of the metadata. A lease goes straight to its collection, events go to `history`, and the rest into
-    /// `table`.
+    /// Applies one change of the metadata. A lease goes straight to its collection, events go to `history`,
+    /// and the rest into `table`.
     fn install_item(&mut self, change: ItemChange) {
-        // A collection indexes its versions by revision, from its compaction revision on. If it learns that revision now, it
-        // can index the keys as they arrive, instead of all of them after the last chunk.
+        // A collection indexes its versions by revision, from its compaction revision on. If it learns that
+        // revision now, it can index the keys as they arrive, instead of all of them after the last chunk.
         if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
             self.collection(name.clone()).set_compacted(*compacted);
         }

@@ -17,8 +17,8 @@ use crate::record::Record;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of stored values that one entry evaluates and returns. It is small because every replica caches the result,
-/// in case the entry is repeated.
+/// The most bytes of stored values that one entry evaluates and returns. It is small because every replica
+/// caches the result, in case the entry is repeated.
 pub const EVALUATED_BYTES_MAX: usize = 1 << 10;
 /// The most bytes that a key's access, or its state in a result, encodes to without keys and values.
 const KEY_OVERHEAD_BYTES: usize = 48;
@@ -97,7 +97,8 @@ impl KeyAccess {
 pub struct Accesses {
     /// The keys, each of them once.
     pub keys: Vec<KeyAccess>,
-    /// When the transaction first started, by the coordinators' logical clock. Older transactions have priority.
+    /// When the transaction first started, by the coordinators' logical clock. Older transactions have
+    /// priority.
     pub started_us: u64,
     /// The latest time of that clock that the coordinator or the leader has seen.
     pub clock_us: u64,
@@ -144,13 +145,15 @@ pub enum Evaluation {
 /// The answer to [`Accesses`] whose keys were free, and in the expected states.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evaluated {
-    /// The position of the entry in the partition's log. The transaction's writes get the version of this entry.
+    /// The position of the entry in the partition's log. The transaction's writes get the version of this
+    /// entry.
     pub point: ReadPoint,
     /// The latest time of the coordinators' clock that the partition has seen.
     pub clock_us: u64,
     /// Whether the updates apply. A `Conclusion` has committed only if this is `Complete`.
     pub evaluation: Evaluation,
-    /// The states of the keys with `wants_value`, in order. A missing key has the version of the partition's last deletion.
+    /// The states of the keys with `wants_value`, in order. A missing key has the version of the partition's
+    /// last deletion.
     pub reads: Vec<Record>,
 }
 

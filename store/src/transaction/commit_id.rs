@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 /// A position in a partition's log at which a transaction has read. Its commit can only be recorded later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPoint {
-    /// The [recovery ID](crate::recovery) of the log index. It changes when an operator forces a partition without a quorum to
-    /// continue, which may lose commit IDs.
+    /// The [recovery ID](crate::recovery) of the log index. It changes when an operator forces a partition
+    /// without a quorum to continue, which may lose commit IDs.
     pub recovery_id: u64,
     /// The version of the last applied entry.
     pub version: Index,
@@ -38,9 +38,11 @@ pub struct CommitTicket {
 pub(crate) struct CommitHorizon {
     /// The version of the latest entry whose ID is forgotten.
     pub(crate) ids: Index,
-    /// Like `ids`, but only for IDs that a repetition may have recorded, whose first sendings can still be on their way. A
-    /// first sending is checked only against this bound, so that a slow transaction is not refused needlessly.
+    /// Like `ids`, but only for IDs that a repetition may have recorded, whose first sendings can still be on
+    /// their way. A first sending is checked only against this bound, so that a slow transaction is not
+    /// refused needlessly.
     pub(crate) repeated_ids: Index,
-    /// The version of the latest entry in which a repetition has recorded an ID. `repeated_ids` never exceeds it.
+    /// The version of the latest entry in which a repetition has recorded an ID. `repeated_ids` never exceeds
+    /// it.
     pub(crate) last_repetition: Index,
 }

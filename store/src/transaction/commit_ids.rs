@@ -51,7 +51,8 @@ impl CommitIds {
         *was_committed
     }
 
-    /// The IDs from `first` on, in ascending order. Each has the version that recorded it, and whether its commit was applied.
+    /// The IDs from `first` on, in ascending order. Each has the version that recorded it, and whether its
+    /// commit was applied.
     pub(crate) fn iter_from(&self, first: CommitId) -> impl Iterator<Item = (CommitId, (Index, bool))> {
         self.by_id.range(first..).map(|(id, outcome)| (*id, *outcome))
     }

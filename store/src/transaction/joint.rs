@@ -19,7 +19,8 @@ use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The most bytes of stored values that a joint commit evaluates and returns. Every replica caches them with the result.
+/// The most bytes of stored values that a joint commit evaluates and returns. Every replica caches them with
+/// the result.
 pub const JOINT_READ_BYTES_MAX: usize = 4 << 10;
 /// A larger commit takes two phases, so that it does not delay the other partitions of a shared log.
 pub const JOINT_BYTES_MAX: usize = 32 << 10;
@@ -52,7 +53,8 @@ impl JointTicket {
 pub struct JointCommit {
     /// `None` if the commit has no ID.
     pub ticket: Option<JointTicket>,
-    /// Each partition with its keys, both in ascending order. The decision partition is among them even if it has no key.
+    /// Each partition with its keys, both in ascending order. The decision partition is among them even if it
+    /// has no key.
     pub participants: Vec<(PartitionId, Accesses)>,
 }
 

@@ -22,8 +22,8 @@ use crate::key::Key;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
-/// The most IDs of such commits that a partition keeps. They take about 24 MiB. Each further ID displaces the oldest, which
-/// is safe, but shortens the time in which a client can learn an outcome.
+/// The most IDs of such commits that a partition keeps. They take about 24 MiB. Each further ID displaces the
+/// oldest, which is safe, but shortens the time in which a client can learn an outcome.
 pub const ONCE_IDS_MAX: usize = if cfg!(test) { 64 } else { 1 << 18 };
 /// The most changed keys that a denial names.
 pub const CHANGED_KEYS_MAX: usize = 16;
@@ -39,7 +39,8 @@ pub struct OnceTicket {
     pub point: ReadPoint,
 }
 
-/// The entry that applies a transaction or *denies* it, in its decision partition. A denied commit is never applied later.
+/// The entry that applies a transaction or *denies* it, in its decision partition. A denied commit is never
+/// applied later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnceConclusion {
     /// The commit's ID and point.
@@ -63,7 +64,8 @@ pub struct CollectionPart {
     pub guards: Vec<Guard>,
     /// The keys that were read, each with the revision that had last modified it. That of a missing key is 0.
     pub reads: Vec<(Key, Index)>,
-    /// The change to the collection: an etcd-style `Txn` of comparisons and two branches. Its failure branch only reads.
+    /// The change to the collection: an etcd-style `Txn` of comparisons and two branches. Its failure branch
+    /// only reads.
     pub edit: Option<CollectionEdit>,
 }
 
@@ -105,7 +107,8 @@ pub enum Guard {
     },
     /// A lease, which must not have ended.
     Lease(LeaseId),
-    /// A range that the transaction has read. If it has changed, the denial is [`CollectionDenial::Changed`] with its first bound.
+    /// A range that the transaction has read. If it has changed, the denial is [`CollectionDenial::Changed`]
+    /// with its first bound.
     Range(Box<RangeGuard>),
 }
 
@@ -163,7 +166,8 @@ impl Concluded {
         self.evaluated.size_bytes() + named_bytes + self.edited().map_or(0, EditResult::size_bytes)
     }
 
-    /// The same outcome, without the results of the edit and the changed keys. It replaces a result that is too large to cache.
+    /// The same outcome, without the results of the edit and the changed keys. It replaces a result that is
+    /// too large to cache.
     pub(crate) fn truncated(&self) -> Concluded {
         let without_results = |edited: &EditResult| EditResult { revision: edited.revision, txn: None };
         let collection = match &self.collection {

@@ -105,8 +105,8 @@ impl FromIterator<Place> for Places {
 
 /// The partitions of a transaction, in its conclusion and in its decision.
 ///
-/// Release 0.9 has a list of partitions here, and that encoding stays. A list of places begins with a number that is
-/// no partition, and needs feature level 8.
+/// Release 0.9 has a list of partitions here, and that encoding stays. A list of places begins with a number
+/// that is no partition, and needs feature level 8.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Participants {
     /// Only the partitions.

@@ -27,14 +27,16 @@ pub(crate) struct TxState {
     pub(crate) holders: BTreeMap<TxId, Holder>,
     /// The holders of each shared lock.
     pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
-    /// The keys whose TTL has expired while they were locked. Their deletion waits until the locks are released.
+    /// The keys whose TTL has expired while they were locked. Their deletion waits until the locks are
+    /// released.
     pub(crate) expired: BTreeSet<Key>,
     /// The latest time of the coordinators' clock that this partition has seen.
     pub(crate) clock_us: u64,
-    /// How far this partition has forgotten old commit IDs, which clients choose so that a repeated commit is recognised.
+    /// How far this partition has forgotten old commit IDs, which clients choose so that a repeated commit is
+    /// recognised.
     pub(crate) horizon: CommitHorizon,
-    /// The IDs and outcomes of the commits that carry a *point*: a log position from before the commit was first sent. The
-    /// point tells whether a missing ID is new, or may have been forgotten.
+    /// The IDs and outcomes of the commits that carry a *point*: a log position from before the commit was
+    /// first sent. The point tells whether a missing ID is new, or may have been forgotten.
     pub(crate) once_ids: CommitIds,
 }
 

@@ -51,7 +51,8 @@ impl<'a> ValueRef<'a> {
         RawView::of(self.as_bytes())
     }
 
-    /// The bytes by which values are compared and sorted. Strings and bytes are compared without their type tag.
+    /// The bytes by which values are compared and sorted. Strings and bytes are compared without their type
+    /// tag.
     pub(crate) fn comparable_bytes(self) -> &'a [u8] {
         if let [STRING | BYTES, content @ ..] = self.as_bytes() { content } else { self.as_bytes() }
     }

@@ -52,7 +52,8 @@ impl Builder {
 
     /// Writes an integer.
     pub fn int(&mut self, i: i128) {
-        // The canonical encoding leaves out the leading bytes that only repeat the sign. One sign bit must stay.
+        // The canonical encoding leaves out the leading bytes that only repeat the sign. One sign bit must
+        // stay.
         let sign_bits = if i < 0 { i.leading_ones() } else { i.leading_zeros() };
         let redundant_bytes = usize::try_from((sign_bits - 1) / 8).unwrap_or(0);
         self.out.push(INT);
@@ -97,7 +98,8 @@ impl Builder {
         let ends = starts.iter().skip(1).copied().chain([self.out.len()]);
         let mut members: Vec<_> =
             starts.iter().zip(ends).map(|(&start, end)| (self.name_at(start), start..end)).collect();
-        // The sort is stable and `dedup_by_key` keeps the first of equal names, so reversing makes the last one stay.
+        // The sort is stable and `dedup_by_key` keeps the first of equal names, so reversing makes the last
+        // one stay.
         members.reverse();
         members.sort_by_key(|(name, _)| *name);
         members.dedup_by_key(|(name, _)| *name);
@@ -110,7 +112,8 @@ impl Builder {
         self.out.append(&mut sorted);
     }
 
-    /// Begins an element of a list, or the value of a member. It reserves one byte for the length, which is not known yet.
+    /// Begins an element of a list, or the value of a member. It reserves one byte for the length, which is
+    /// not known yet.
     pub fn begin_child(&mut self) -> Mark {
         self.begin(0)
     }

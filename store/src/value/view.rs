@@ -35,7 +35,8 @@ pub enum View<'a> {
     Object(ObjectMembers<'a>),
 }
 
-/// Like [`View`], for code that only copies strings and prints numbers. It checks no UTF-8 and allocates nothing.
+/// Like [`View`], for code that only copies strings and prints numbers. It checks no UTF-8 and allocates
+/// nothing.
 #[derive(Clone, Debug)]
 pub enum RawView<'a> {
     /// JSON null.
@@ -88,7 +89,8 @@ impl<'a> RawView<'a> {
             FALSE | TRUE => RawView::Bool(kind == TRUE),
             INT if rest.len() > size_of::<i64>() => RawView::LargeInt(rest),
             INT => {
-                // The bytes are big-endian two's complement. A negative number starts from all ones, which extends its sign.
+                // The bytes are big-endian two's complement. A negative number starts from all ones, which
+                // extends its sign.
                 let sign: i64 = if matches!(rest, [0x80..=0xff, ..]) { -1 } else { 0 };
                 RawView::Int(rest.iter().fold(sign, |high, &byte| (high << 8) | i64::from(byte)))
             }

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Every committed read-only transaction sees the exact total.
-//! 2. An acknowledged transfer is durable: the client's next transfer, or the final check, finds the receipt that it wrote.
+//! 2. An acknowledged transfer is durable: the client's next transfer, or the final check, finds the receipt
+//!    that it wrote.
 //! 3. At the end, every account can be written without delay: no lock has leaked.
 
 use crate::campaign::{Campaign, Counter};

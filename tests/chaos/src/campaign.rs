@@ -1,4 +1,5 @@
-//! Rounds of fault injection under load. Each starts and ends fully replicated, and its history is checked alone.
+//! Rounds of fault injection under load. Each starts and ends fully replicated, and its history is checked
+//! alone.
 
 use crate::cold_keys::ColdKeys;
 use crate::fleet::Fleet;

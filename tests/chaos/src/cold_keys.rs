@@ -1,5 +1,5 @@
-//! Cold keys: written once, then left untouched through many rounds of faults. They reveal silent data loss that
-//! keys which are constantly overwritten would hide.
+//! Cold keys: written once, then left untouched through many rounds of faults. They reveal silent data loss
+//! that keys which are constantly overwritten would hide.
 
 use crate::endpoint::NodeEndpoints;
 use harness::Res;

@@ -2,10 +2,12 @@
 //!
 //! Invariants:
 //! 1. No response has a lower revision than one that a client saw before the request.
-//! 2. A watch resumes after every fault. It delivers each acknowledged write once, in order and at its revision, and
-//!    none that was reported as not applied. So does a new watch that replays the history at the end.
+//! 2. A watch resumes after every fault. It delivers each acknowledged write once, in order and at its
+//!    revision, and none that was reported as not applied. So does a new watch that replays the history at
+//!    the end.
 //! 3. The keys at the end are exactly those that the watch's events lead to.
-//! 4. A lease keeps its key until it is revoked or expires. One that is not renewed does expire, and not early.
+//! 4. A lease keeps its key until it is revoked or expires. One that is not renewed does expire, and not
+//!    early.
 
 mod clients;
 mod ledger;

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. After a power cut, the file system has only what had reached the block device. The page cache is lost.
-//! 2. Nothing outlives the run. The image is in the run's private tmpfs, the mount is in its mount namespace, and the
-//!    kernel detaches the loop device when it is unmounted.
+//! 2. Nothing outlives the run. The image is in the run's private tmpfs, the mount is in its mount namespace,
+//!    and the kernel detaches the loop device when it is unmounted.
 
 use harness::Res;
 use harness::daemon::output;
@@ -84,7 +84,8 @@ impl DiskImage {
         })
     }
 
-    /// Replaces the file system with the last copy, once no process uses it. Returns whether unsynced data was lost.
+    /// Replaces the file system with the last copy, once no process uses it. Returns whether unsynced data
+    /// was lost.
     pub(crate) fn mount_copy(&mut self) -> Res<bool> {
         output(Command::new("umount").arg(&self.mount_point))?;
         let failed = |e| format!("{}: {e}", self.mount_point.display());
@@ -112,7 +113,8 @@ impl DiskImage {
     }
 }
 
-/// The number of writes that the block device `MAJOR:MINOR` has completed. Fails while a request is in flight.
+/// The number of writes that the block device `MAJOR:MINOR` has completed. Fails while a request is in
+/// flight.
 fn completed_writes(device: &str) -> Res<String> {
     let path = format!("/sys/dev/block/{device}/stat");
     let text = std::fs::read_to_string(&path).map_err(|e| format!("cannot read {path}: {e}"))?;

@@ -79,8 +79,8 @@ impl Campaign {
         Ok(())
     }
 
-    /// Kills a durable node. It returns, before or after its replicas were replaced, or it is removed and a new node
-    /// takes its slot.
+    /// Kills a durable node. It returns, before or after its replicas were replaced, or it is removed and a
+    /// new node takes its slot.
     fn kill_durable(&mut self, victim: usize, is_disk_lost: bool) -> Res<()> {
         let id = self.fleet.status(victim)?.node.unwrap_or_default().id;
         let pause = self.draw.millis(0, 5000);
@@ -157,8 +157,8 @@ impl Campaign {
         Ok(())
     }
 
-    /// Drops large packets between one node and the others, as in an overlay network with a wrong MTU. The others
-    /// must report it, and from then on no call may fail, not even at that node.
+    /// Drops large packets between one node and the others, as in an overlay network with a wrong MTU. The
+    /// others must report it, and from then on no call may fail, not even at that node.
     pub(crate) fn packets(&mut self, load: &Load) -> Res<()> {
         let victim = self.random_slot();
         let size = self.draw.pick(&[600, 999, 1300, 1450]).unwrap_or(999);
@@ -226,7 +226,8 @@ impl Campaign {
         }
     }
 
-    /// An isolated node has at most one replica of a key, so it must reject requests in time and apply nothing.
+    /// An isolated node has at most one replica of a key, so it must reject requests in time and apply
+    /// nothing.
     fn check_isolated_node(&mut self, slot: usize) -> Res<()> {
         let Some(key) = self.cold.any() else { return Ok(()) };
         // Immediately after the cut, a request may still be answered from earlier state.

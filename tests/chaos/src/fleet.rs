@@ -315,8 +315,8 @@ impl Fleet {
         })
     }
 
-    /// Waits until all running nodes see each other and every key is fully replicated, and returns how long that
-    /// took. Opens each node's endpoint to clients once the node is a member.
+    /// Waits until all running nodes see each other and every key is fully replicated, and returns how long
+    /// that took. Opens each node's endpoint to clients once the node is a member.
     pub(crate) fn wait_fully_replicated(&self, limit: Duration) -> Res<Duration> {
         let began = Instant::now();
         loop {

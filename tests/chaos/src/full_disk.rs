@@ -21,8 +21,8 @@ const FULL: &str = "KV-OP-004";
 /// The client retries a refused write until this deadline.
 const DEADLINE: Duration = Duration::from_secs(1);
 const FILL_TIMEOUT: Duration = Duration::from_mins(1);
-/// A follower that is killed before it has stored the latest decisions may need more snapshots than a disk without
-/// space takes. It then waits for space, and the ring is not fully replicated.
+/// A follower that is killed before it has stored the latest decisions may need more snapshots than a disk
+/// without space takes. It then waits for space, and the ring is not fully replicated.
 const DECISIONS_STORED_AFTER: Duration = Duration::from_millis(1500);
 
 /// Writes large values, and remembers what the ring must hold.

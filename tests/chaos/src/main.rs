@@ -1,7 +1,7 @@
 //! Fault injection on real processes in a private network, checked against the clients' histories.
 //!
-//! The simulator's checkers verify the histories: each key is linearizable, additions are applied exactly once,
-//! lists lose no element, and an operation reported as not applied never takes effect.
+//! The simulator's checkers verify the histories: each key is linearizable, additions are applied exactly
+//! once, lists lose no element, and an operation reported as not applied never takes effect.
 
 mod bank;
 mod campaign;

@@ -151,7 +151,8 @@ impl Options {
     /// Adjusts the options to what the fault needs.
     pub(crate) fn normalized(mut self) -> Options {
         self.is_durable |= self.fault.is_ring_wide();
-        // The ring must be large enough to tolerate one faulty node, and small enough for the fault to matter.
+        // The ring must be large enough to tolerate one faulty node, and small enough for the fault to
+        // matter.
         let nodes_min = if self.fault.is_ring_wide() { 1 } else { 3 };
         self.nodes = self.nodes.clamp(nodes_min, if self.fault == ChaosFault::Start { 200 } else { 9 });
         self.failures_max = self.failures_max.max(1);

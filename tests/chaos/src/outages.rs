@@ -1,4 +1,5 @@
-//! Faults that end every process of a durable ring at once. The ring must return with all that it acknowledged.
+//! Faults that end every process of a durable ring at once. The ring must return with all that it
+//! acknowledged.
 
 use crate::bank::Bank;
 use crate::campaign::{Campaign, RECOVERY_TIMEOUT};

@@ -1,5 +1,5 @@
-//! A rolling restart, as an operator would do it: each node is stopped gracefully and restarted, and must be ready
-//! before the next one stops. No call through `kvnode-client` may fail.
+//! A rolling restart, as an operator would do it: each node is stopped gracefully and restarted, and must be
+//! ready before the next one stops. No call through `kvnode-client` may fail.
 
 use crate::campaign::Campaign;
 use crate::recorder::{Recorder, attempt, failed};

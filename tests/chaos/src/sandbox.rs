@@ -1,8 +1,8 @@
 //! Isolates a run in a private network of `tests/machines`, which has its own PID and mount namespaces.
 //!
 //! The program re-executes itself inside them. However it exits (normally, by panic or signal, or because
-//! the outer process died), the kernel kills every process of the run, which removes the network and the mounts.
-//! No cleanup is needed, and the host is not modified.
+//! the outer process died), the kernel kills every process of the run, which removes the network and the
+//! mounts. No cleanup is needed, and the host is not modified.
 //!
 //! Assumes: root, `unshare`, `ip` and `nft`. Disk images also need loop devices and `mkfs.ext4`.
 

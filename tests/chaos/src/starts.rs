@@ -1,4 +1,5 @@
-//! How long it takes from the start of the processes to the first committed write, and until all of them serve.
+//! How long it takes from the start of the processes to the first committed write, and until all of them
+//! serve.
 
 use crate::campaign::Campaign;
 use harness::Res;

@@ -1,6 +1,7 @@
 //! A rolling upgrade from the previous release, the rollback, and the end of the upgrade, under load.
 //!
-//! Beside the load of a rolling restart, one client uses everything else that a ring stores. Checked after each pass:
+//! Beside the load of a rolling restart, one client uses everything else that a ring stores. Checked after
+//! each pass:
 //! 1. No call failed, and the history of the plain keys is linearizable.
 //! 2. Transactions over several partitions took effect exactly once.
 //! 3. A watch delivered each acknowledged write to a collection once, in order.
@@ -30,8 +31,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Campaign {
-    /// Each round upgrades every node and rolls every node back. Then the upgrade is made for good, memory-only nodes
-    /// get data directories, and the whole ring is killed.
+    /// Each round upgrades every node and rolls every node back. Then the upgrade is made for good,
+    /// memory-only nodes get data directories, and the whole ring is killed.
     pub(crate) fn upgrade(&mut self) -> Res<()> {
         self.fleet.use_release(|_| Release::Previous);
         self.start()?;

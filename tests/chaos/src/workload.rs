@@ -1,8 +1,8 @@
 //! The client workload, spread over all nodes.
 //!
-//! Each *writer* repeatedly writes its own key through nodes that are expected to serve, which measures how long
-//! writes were blocked. *Mixed* clients run every operation on a few shared keys, also through nodes that are
-//! partitioned or dead. Each round uses new keys, so its history is self-contained.
+//! Each *writer* repeatedly writes its own key through nodes that are expected to serve, which measures how
+//! long writes were blocked. *Mixed* clients run every operation on a few shared keys, also through nodes
+//! that are partitioned or dead. Each round uses new keys, so its history is self-contained.
 
 use crate::endpoint::{NodeEndpoint, NodeEndpoints};
 use crate::recorder::{Recorder, perform};

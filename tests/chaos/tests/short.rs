@@ -1,5 +1,5 @@
-//! Short chaos runs. `cargo xtask test` makes them with a release build, or the one that `WIRE_TEST_BINARY` names. Where
-//! namespaces or loop devices are unavailable, they are ignored and the reason is printed.
+//! Short chaos runs. `cargo xtask test` makes them with a release build, or the one that `WIRE_TEST_BINARY`
+//! names. Where namespaces or loop devices are unavailable, they are ignored and the reason is printed.
 
 use harness::{binary, release, scope};
 use libtest_mimic::{Arguments, Failed, Trial};

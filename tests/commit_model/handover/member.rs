@@ -246,7 +246,8 @@ impl Stored {
         replica.has_reached(row.index.saturating_sub(u8::from(replica.is_joined() && !row.is_joined)))
     }
 
-    /// Whether a replica has neither lost a part, nor overtaken the shared log by catching up from another replica.
+    /// Whether a replica has neither lost a part, nor overtaken the shared log by catching up from another
+    /// replica.
     pub(super) fn is_level(&self, partition: u8) -> bool {
         let replica = self.replica(partition);
         let is_overtaken = |op: &Op| op.part(partition).is_some_and(|(index, _)| replica.has_reached(index));
@@ -255,7 +256,8 @@ impl Stored {
             && !self.undecided().iter().any(is_overtaken)
     }
 
-    /// What a survey reports: whether a replica seems to have all parts that the shared log has decided, and none that it lacks.
+    /// What a survey reports: whether a replica seems to have all parts that the shared log has decided, and
+    /// none that it lacks.
     pub(super) fn is_in_step(&self, partition: u8) -> bool {
         let (replica, decided) = (self.replica(partition), self.row(partition).last_part());
         if replica.log.end() <= decided || !replica.is_joined() {

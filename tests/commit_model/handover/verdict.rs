@@ -1,5 +1,5 @@
-//! The properties of a world. Two of them concern its future, so the world is first *healed*: the members take the steps
-//! that the real ones would, without a further fault, until none is left.
+//! The properties of a world. Two of them concern its future, so the world is first *healed*: the members
+//! take the steps that the real ones would, without a further fault, until none is left.
 //!
 //! Healing assumes the worst of truncation: no member has an entry of the shared log that it has applied.
 
@@ -76,7 +76,8 @@ impl Stepper {
         None
     }
 
-    /// Whether the member would answer a read now. In an own log, that is any member that an election could make current.
+    /// Whether the member would answer a read now. In an own log, that is any member that an election could
+    /// make current.
     fn serves_reads(&self, me: usize, partition: u8) -> bool {
         let has_no_vote =
             |member: usize| self.world.members[member].now.replica(partition).accepted.is_none();
@@ -145,7 +146,8 @@ impl Stepper {
         }
     }
 
-    /// The leader of the shared log. It is elected only if there is none, so that no election hides one that is stuck.
+    /// The leader of the shared log. It is elected only if there is none, so that no election hides one that
+    /// is stuck.
     fn leader(&mut self) -> Option<usize> {
         let members = &self.world.members;
         let ballot = self.world.live().map(|member| member.now.promised).max()?;
@@ -207,7 +209,8 @@ impl Stepper {
         has_moved
     }
 
-    /// Whether a replica would learn that another is ahead. Joined ones are silent, unless they wait for a table or lag behind one.
+    /// Whether a replica would learn that another is ahead. Joined ones are silent, unless they wait for a
+    /// table or lag behind one.
     fn has_cause_to_ask(&self, me: usize, partition: u8) -> bool {
         let replica = self.world.members[me].now.replica(partition);
         let is_heard =

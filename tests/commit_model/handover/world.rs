@@ -1,8 +1,8 @@
 //! The three members, and the steps that they take in any order.
 //!
-//! There are no messages. A step reads another member's state instead, and the states only grow, so a late message acts
-//! like a step that is taken late. A vote is synced together with everything before it. Whatever a member merely learns
-//! stays unsynced until then.
+//! There are no messages. A step reads another member's state instead, and the states only grow, so a late
+//! message acts like a step that is taken late. A vote is synced together with everything before it. Whatever
+//! a member merely learns stays unsynced until then.
 
 use super::member::{Command, Health, Log, Member, Mirror, Op, PARTITIONS, Replica, Row, Stored};
 use super::verdict::{ONE_COMMAND, SPARES_MAJORITY};
@@ -29,8 +29,8 @@ pub(super) struct Budget {
 /// A step of one member. A `u8` is a partition, and a `usize` is another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// It and a voter decide the next entry of a partition's own log: the one that either has accepted, or else this one.
-    /// Only it knows so far.
+    /// It and a voter decide the next entry of a partition's own log: the one that either has accepted, or
+    /// else this one. Only it knows so far.
     Decide(u8, usize, Option<Command>),
     /// It learns a partition's next entry from another replica.
     CatchUp(u8),
@@ -85,7 +85,8 @@ cases! {
 pub(super) struct World {
     pub(super) members: [Member; 3],
     pub(super) budget: Budget,
-    /// The entries of each partition that any member has ever known as decided. Their writes count as acknowledged.
+    /// The entries of each partition that any member has ever known as decided. Their writes count as
+    /// acknowledged.
     pub(super) decided: [Log<Command>; 2],
     first_table: [Row; 2],
     /// Whether a member has lost synced entries. The partitions must serve again, but nothing else holds.
@@ -157,7 +158,8 @@ impl World {
         self.live().any(|member| member.now.replica(partition).health == Health::Salvaged)
     }
 
-    /// Whether a member's replica is in step with its shared log, and with any table that this member may wait to install.
+    /// Whether a member's replica is in step with its shared log, and with any table that this member may
+    /// wait to install.
     fn is_in_step(&self, now: &Stored, partition: u8) -> bool {
         let is_awaited = |other: &Member| {
             let (other, has_entries) =
@@ -213,7 +215,8 @@ impl Stepper {
         }
         let mut actions = vec![Action::Lose, Action::Salvage];
         actions.extend([false, true].map(|cuts_shared_log| Action::Recover { cuts_shared_log }));
-        // Until it is needed, a lost member is like a slow one. So the losses come last, and `verdict` goes on from there.
+        // Until it is needed, a lost member is like a slow one. So the losses come last, and `verdict` goes
+        // on from there.
         if from.live().count() == MEMBERS.len() && !PARTITIONS.iter().any(|p| from.is_salvaged(*p)) {
             self.add_actions(&mut actions);
         }
@@ -385,7 +388,8 @@ impl Stepper {
         true
     }
 
-    /// A snapshot that is older than the damaged log serves only if that log retains the entries after it. It retains no part.
+    /// A snapshot that is older than the damaged log serves only if that log retains the entries after it. It
+    /// retains no part.
     fn repair(&mut self, me: usize, partition: u8) -> bool {
         let replica = *self.world.members[me].now.replica(partition);
         if replica.health != Health::Damaged {
@@ -405,7 +409,8 @@ impl Stepper {
     }
 }
 
-/// The shared log. A follower takes a new leader's log as a whole, up to its `NewLeader` entry, so no entry is stale.
+/// The shared log. A follower takes a new leader's log as a whole, up to its `NewLeader` entry, so no entry
+/// is stale.
 impl Stepper {
     fn campaign(&mut self, me: usize, voter: usize) -> bool {
         let (own, other) = (self.world.members[me].now, self.world.members[voter].now);
@@ -461,7 +466,8 @@ impl Stepper {
         is_proposed
     }
 
-    /// A report can arrive at any time after its member has synced the `Join`, and a cancellation after the first report.
+    /// A report can arrive at any time after its member has synced the `Join`, and a cancellation after the
+    /// first report.
     fn settle_join(&mut self, me: usize, partition: u8, join: u8, adopts: bool) -> bool {
         let leader = &self.world.members[me].now;
         let is_settled = |op: &Op| [Op::Adopt(partition, join), Op::Cancel(partition, join)].contains(op);
@@ -637,8 +643,8 @@ impl Stepper {
         true
     }
 
-    /// `kvnode data recover` has skipped the last entry of partition 0, or of the shared log. The manual allows that command only
-    /// if there is no quorum without this member.
+    /// `kvnode data recover` has skipped the last entry of partition 0, or of the shared log. The manual
+    /// allows that command only if there is no quorum without this member.
     fn recover(&mut self, me: usize, cuts_shared_log: bool) -> bool {
         let mut now = self.world.members[me].now;
         let replica = &mut now.replicas[0];
@@ -683,8 +689,8 @@ impl Stepper {
         if are_lost == [false; 2] {
             return false;
         }
-        // A salvage keeps joint entries whole if it restarts all partitions from a survivor that has all its parts from its own
-        // shared log.
+        // A salvage keeps joint entries whole if it restarts all partitions from a survivor that has all its
+        // parts from its own shared log.
         let is_level = |member: &Member| PARTITIONS.iter().all(|partition| member.now.is_level(*partition));
         self.world.may_split |= are_lost != [true; 2] || !before.live().all(is_level);
         self.note(Case::SalvageLeavesOnePartition, are_lost != [true; 2]);

@@ -1,4 +1,5 @@
-//! A client library during one call of the application: it runs the function, commits, and reruns after a denial.
+//! A client library during one call of the application: it runs the function, commits, and reruns after a
+//! denial.
 
 use super::{Request, Step, Stepper};
 use crate::partition::{Call, IDS, Id, Need, Position, Ticket};

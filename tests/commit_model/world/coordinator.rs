@@ -1,6 +1,7 @@
 //! The coordinator of one sending, after `dht::txn::coordinator`, and the recovery of its lock.
 //!
-//! A coordinator that fails or retries becomes idle. Its retry is one more sending, since the request is still in the network.
+//! A coordinator that fails or retries becomes idle. Its retry is one more sending, since the request is
+//! still in the network.
 
 use super::{Case, Request, Role, Step, Stepper};
 use crate::partition::{Answer, Coordinator, Entry, Need, Partition, Ticket};
@@ -230,7 +231,8 @@ impl Stepper<'_> {
         self.unlock(c, false, None);
     }
 
-    /// This also stands for the other denials that a coordinator finds by itself, whether they are justified or not.
+    /// This also stands for the other denials that a coordinator finds by itself, whether they are justified
+    /// or not.
     pub(super) fn refuse_as_full(&mut self, c: Coordinator) {
         self.note(Case::RingIsFull, true);
         if let Stage::Preparing(request) = self.stage(c) {
@@ -265,7 +267,8 @@ impl Stepper<'_> {
         }
     }
 
-    /// Gives up the sequence number and its decision. A coordinator that wants to deny a commit goes on to fence it.
+    /// Gives up the sequence number and its decision. A coordinator that wants to deny a commit goes on to
+    /// fence it.
     fn end_operation(&mut self, c: Coordinator, mut denied: Option<Ticket>) {
         self.log(Role::Decider, Entry::NextOperation(c));
         // The lagging replica knows nothing of the next sequence number either.

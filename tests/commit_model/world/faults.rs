@@ -1,4 +1,5 @@
-//! What happens around a commit: ids are forgotten, another client writes, and operators restore or salvage the ring.
+//! What happens around a commit: ids are forgotten, another client writes, and operators restore or salvage
+//! the ring.
 
 use super::coordinator::Stage;
 use super::{Case, Role, Step, Stepper, World};

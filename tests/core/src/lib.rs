@@ -1,7 +1,8 @@
 //! Makes `cargo test -p` work for the crates whose tests this package compiles.
 //!
-//! Each of them has the test program `forward/main.rs`, which calls [`run_tests_of`]. They depend on this package without its
-//! default feature `selected`, so that feature is on exactly if the command has selected this package, as `--workspace` does.
+//! Each of them has the test program `forward/main.rs`, which calls [`run_tests_of`]. They depend on this
+//! package without its default feature `selected`, so that feature is on exactly if the command has selected
+//! this package, as `--workspace` does.
 
 use std::env;
 use std::process::{Command, ExitCode};

@@ -1,7 +1,8 @@
 //! Every decoder of untrusted input, listed by name as a fuzz target.
 //!
 //! `tests/fuzz/` and the allocation test both assert [`allocation_bytes_max`]. Decoders of
-//! requests run under a memory budget that is proportional to the input, so one that allocates without reserving exceeds it.
+//! requests run under a memory budget that is proportional to the input, so one that allocates without
+//! reserving exceeds it.
 
 use auth::parse_credentials;
 use auth::users_file::UsersFile;
@@ -54,7 +55,8 @@ const OPERATIONS_MAX: usize = 1000;
 /// The most memory that a decoder may hold at once for an input of this length.
 pub fn allocation_bytes_max(name: &str, input_bytes: usize) -> u64 {
     let factor = match name {
-        // A `Vec` that doubles briefly holds its old and its new buffer, which is half as much again as is reserved for it.
+        // A `Vec` that doubles briefly holds its old and its new buffer, which is half as much again as is
+        // reserved for it.
         "grpc" | "gateway" | "native-json" | "json" | "jsonrpc" | "erlang" | "consul" => 2 * BUDGET_FACTOR,
         // Only the elements are charged here, and not the spare capacity or the boxes.
         "messages" => 4 * BUDGET_FACTOR,
@@ -96,7 +98,8 @@ pub const ALL: [(&str, Decoder); 18] = [
     ("filter", expression),
 ];
 
-/// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a request.
+/// The gRPC methods whose requests have repeated fields, each with a function that decodes and converts a
+/// request.
 pub const GRPC_METHODS: [(&str, Decoder); 9] = [
     ("/kvnode.v1.Kv/Put", |m| drop(v1::PutRequest::decode(m).map(|r| value_from_wire(r.value)))),
     ("/kvnode.v1.Kv/AddDelOnList", |m| {
@@ -311,7 +314,8 @@ fn wal_records(bytes: &[u8]) {
     assert_eq!(again.ok(), Some(decoded.records));
 }
 
-/// A backup file or a delta. Random bytes never match a checksum, so they are also tried inside a valid block and a snapshot's line.
+/// A backup file or a delta. Random bytes never match a checksum, so they are also tried inside a valid block
+/// and a snapshot's line.
 fn backup_file(bytes: &[u8]) {
     let verify = |mut file: &[u8]| drop(backup::Reader::open(&mut file, "etcd").and_then(backup::verify));
     verify(bytes);

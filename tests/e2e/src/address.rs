@@ -12,7 +12,8 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// From 127.1.0.0/24 to 127.255.255.0/24.
 const SUBNETS: u32 = 0xff00;
-/// The last octets of allocated addresses. All have three digits, so that no address is a prefix of another in a log.
+/// The last octets of allocated addresses. All have three digits, so that no address is a prefix of another
+/// in a log.
 const FIRST_OCTET: u8 = 100;
 const LAST_OCTET: u8 = 254;
 
@@ -22,7 +23,8 @@ fn reserve_subnet() -> [u8; 2] {
     let first = std::process::id().wrapping_mul(8) % SUBNETS;
     let reserve = |offset: u32| {
         let [_, _, high, low] = ((first + offset) % SUBNETS + 0x100).to_be_bytes();
-        // Like a loopback address, an abstract socket's name belongs to the network namespace. The kernel frees it at exit.
+        // Like a loopback address, an abstract socket's name belongs to the network namespace. The kernel
+        // frees it at exit.
         let name = SocketAddr::from_abstract_name(format!("kvnode-tests-127.{high}.{low}")).ok()?;
         std::mem::forget(UnixDatagram::bind_addr(&name).ok()?);
         Some([high, low])

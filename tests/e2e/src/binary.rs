@@ -68,7 +68,8 @@ fn build_debug() -> Res<PathBuf> {
     if given().as_ref() == Some(&program) {
         return Ok(program);
     }
-    // With a test among the targets, cargo selects the same features as for `cargo test`, and reuses that build.
+    // With a test among the targets, cargo selects the same features as for `cargo test`, and reuses that
+    // build.
     build(cargo_build().args(["--workspace", "--profile", "test", "--bin", "kvnode", "--test", "e2e"]))?;
     Ok(program)
 }

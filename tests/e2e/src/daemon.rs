@@ -25,7 +25,8 @@ pub fn signal(name: &str, pids: &[u32]) -> Res<()> {
     output(Command::new("sh").args(["-c", "kill -s \"$0\" \"$@\"", name]).args(pids)).map(drop)
 }
 
-/// A background process whose output goes to a file in the scratch directory `logs`. It is killed when dropped.
+/// A background process whose output goes to a file in the scratch directory `logs`. It is killed when
+/// dropped.
 #[derive(Debug)]
 pub struct Daemon {
     child: Child,

@@ -63,7 +63,8 @@ pub fn arguments_to_build_from(tree: &Path, program: &Path, name: &str) -> Res<V
     let context = scratch("image")?;
     std::fs::copy(program, context.join("kvnode")).map_err(|e| format!("cannot copy the program: {e}"))?;
     let mut words = vec!["build", "--quiet", "--target", "prebuilt", "--tag", name];
-    // The gate tests the debug build, which is linked dynamically. For a static program, `ldd` fails or lists no path.
+    // The gate tests the debug build, which is linked dynamically. For a static program, `ldd` fails or lists
+    // no path.
     let linked = output(Command::new("ldd").arg(program)).unwrap_or_default();
     let libraries: Vec<&str> = linked.split_whitespace().filter(|word| word.starts_with('/')).collect();
     if !libraries.is_empty() {
@@ -236,7 +237,8 @@ impl Container {
         Ok(container)
     }
 
-    /// Starts a node on a machine, with these arguments of `docker create`, and port 8000 published at `client_addr`.
+    /// Starts a node on a machine, with these arguments of `docker create`, and port 8000 published at
+    /// `client_addr`.
     pub(crate) fn start_on(machine: u32, client_addr: SocketAddr, args: &[&str]) -> Res<Container> {
         let mut container =
             Container { id: String::new(), client_addr, machine: Some(machine), _shared: None };

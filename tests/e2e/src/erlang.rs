@@ -1,4 +1,5 @@
-//! A minimal client of Erlang's distribution protocol. It sends what Scalaris' Java client sends with JInterface 1.6.
+//! A minimal client of Erlang's distribution protocol. It sends what Scalaris' Java client sends with
+//! JInterface 1.6.
 
 use crate::Res;
 use scalaris::erlang::term::{Reader, Term, VERSION, Writer};

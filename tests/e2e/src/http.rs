@@ -1,4 +1,5 @@
-//! An HTTP/1.1 client with one connection per request. The blocking functions have timeouts, and the asynchronous ones have none.
+//! An HTTP/1.1 client with one connection per request. The blocking functions have timeouts, and the
+//! asynchronous ones have none.
 
 use crate::Res;
 use crate::poll::block_on;
@@ -109,8 +110,8 @@ impl OpenResponse {
     }
 }
 
-/// Sends `POST path` with a JSON body, or `GET path` without one. `timeout` applies separately to the response's head
-/// and to each part of its body.
+/// Sends `POST path` with a JSON body, or `GET path` without one. `timeout` applies separately to the
+/// response's head and to each part of its body.
 pub fn open(addr: SocketAddr, path: &str, json: Option<&str>, timeout: Duration) -> Res<OpenResponse> {
     let (url, runtime) = (format!("http://{addr}{path}"), crate::grpc::runtime()?);
     let response = runtime.block_on(within(&url, timeout, get_or_post(addr, path, json)))?;
@@ -142,8 +143,8 @@ async fn get_or_post(addr: SocketAddr, path: &str, json: Option<&str>) -> Res<ht
     }
 }
 
-/// Reads server-sent events until there was one of each name. Returns the data of the first of each, and the number of
-/// bytes read.
+/// Reads server-sent events until there was one of each name. Returns the data of the first of each, and the
+/// number of bytes read.
 pub fn events(addr: SocketAddr, path: &str, names: &[&str]) -> Res<(Vec<String>, usize)> {
     let (mut response, mut received) = (open(addr, path, None, TIMEOUT)?, Vec::new());
     while let Some(chunk) = response.next_chunk()? {

@@ -1,7 +1,7 @@
 //! Emulated wide-area links between [`Machine`]s.
 //!
-//! The machines send to each other through the test's own namespace, which acts as a router. There `tc` limits the rate,
-//! and a netfilter queue adds delay and loss, because not every kernel has `netem`.
+//! The machines send to each other through the test's own namespace, which acts as a router. There `tc`
+//! limits the rate, and a netfilter queue adds delay and loss, because not every kernel has `netem`.
 //!
 //! Invariants:
 //! 1. A sender learns of the bottleneck only through delay and loss, as on a real path.
@@ -102,7 +102,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Puts each of the `slow` machines, which are among `all`, behind such a link. Open connections stay open.
+    /// Puts each of the `slow` machines, which are among `all`, behind such a link. Open connections stay
+    /// open.
     pub fn emulate(link: Link, all: &[Machine], slow: &[Machine]) -> Res<Links> {
         ensure(is_in_private_network(), || "links are emulated only in a private network".to_owned())?;
         let needs_queue = !link.round_trip.is_zero() || link.loss_per_mille > 0;

@@ -133,7 +133,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `writers` writers with `keys` keys each, prefixed with `name`. They use the endpoints round-robin.
+    /// Starts `writers` writers with `keys` keys each, prefixed with `name`. They use the endpoints
+    /// round-robin.
     pub fn start(name: &str, connect: &Connect, endpoints: &[String], writers: usize, keys: u64) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let shared = Arc::new(Mutex::new(endpoints.to_vec()));

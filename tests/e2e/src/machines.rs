@@ -94,7 +94,8 @@ impl Machine {
         Machine::start("engine", last, &[])
     }
 
-    /// Starts the one at 10.77.0.`last` with systemd and a copy of this machine's files; it sees `folder` as `/srv`.
+    /// Starts the one at 10.77.0.`last` with systemd and a copy of this machine's files; it sees `folder` as
+    /// `/srv`.
     pub fn with_systemd(last: u8, folder: &Path) -> Res<Machine> {
         Machine::start("systemd", last, &[&folder.to_string_lossy()])
     }

@@ -29,7 +29,8 @@ impl Place {
         ip
     }
 
-    /// A command that runs `program` there. The tools that enter a namespace replace themselves with it, so signals reach it.
+    /// A command that runs `program` there. The tools that enter a namespace replace themselves with it, so
+    /// signals reach it.
     pub fn command(self, program: impl AsRef<OsStr>) -> Command {
         let (tool, flags, target) = match self {
             Place::Local(_) => return Command::new(program),

@@ -14,8 +14,9 @@ pub fn programs() -> Res<PathBuf> {
         .ok_or_else(|| "PostgreSQL is neither on PATH nor in /usr/lib/postgresql".to_owned())
 }
 
-/// Runs the program in the next argument as an ordinary user of its own user namespace, because PostgreSQL refuses to run as root.
-/// Its PID and IPC namespaces make it a machine of its own: killing the command kills all its processes, and leaves nothing behind.
+/// Runs the program in the next argument as an ordinary user of its own user namespace, because PostgreSQL
+/// refuses to run as root. Its PID and IPC namespaces make it a machine of its own: killing the command kills
+/// all its processes, and leaves nothing behind.
 pub fn unshared() -> Command {
     let mut command = Command::new("unshare");
     command.args(["--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child"]);

@@ -84,7 +84,8 @@ impl Node {
         Node::spawn(bare_command()?.args(args).envs(env.iter().copied()).stdin(Stdio::null()), ip)
     }
 
-    /// Starts a command that becomes a node at `ip`. Its output goes to a file in the scratch directory `logs`.
+    /// Starts a command that becomes a node at `ip`. Its output goes to a file in the scratch directory
+    /// `logs`.
     pub fn spawn(command: &mut Command, ip: Ipv4Addr) -> Res<Node> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);

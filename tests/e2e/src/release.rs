@@ -34,7 +34,8 @@ impl Release {
     }
 }
 
-/// The program of [`Release::previous`]: `WIRE_TEST_PREVIOUS_BINARY`, or what `tests/build-previous` has built.
+/// The program of [`Release::previous`]: `WIRE_TEST_PREVIOUS_BINARY`, or what `tests/build-previous` has
+/// built.
 pub fn previous_program() -> Res<PathBuf> {
     let commit = Release::previous()?.commit;
     let built = target_dir().join("previous").join(commit).join("kvnode");

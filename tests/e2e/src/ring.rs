@@ -1,7 +1,8 @@
 //! A ring for a test or a benchmark, whose nodes are threads, processes or containers.
 //!
-//! A constructor chooses the back end and returns a [`Builder`], as in `Ring::processes(3).flags(&["--zone", "{zone}"]).start()`.
-//! All methods block, and can be called inside a runtime. They take a node's index, from 0.
+//! A constructor chooses the back end and returns a [`Builder`], as in
+//! `Ring::processes(3).flags(&["--zone", "{zone}"]).start()`. All methods block, and can be called inside a
+//! runtime. They take a node's index, from 0.
 
 pub mod builder;
 pub mod faults;
@@ -44,7 +45,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Changes the number of nodes that the ring is meant to have, to at most the prepared one. No node starts or stops.
+    /// Changes the number of nodes that the ring is meant to have, to at most the prepared one. No node
+    /// starts or stops.
     pub fn resize(&mut self, size: usize) {
         assert!(size <= self.nodes.len(), "the network has room for {} nodes", self.nodes.len());
         self.size = size;
@@ -55,8 +57,8 @@ impl Ring {
         self.size
     }
 
-    /// Makes each node run this program from its next start on. Only a ring that an earlier release has created admits
-    /// nodes of that release.
+    /// Makes each node run this program from its next start on. Only a ring that an earlier release has
+    /// created admits nodes of that release.
     pub fn use_program(&mut self, program: &Path) {
         self.plan.program = Some(program.to_owned());
     }
@@ -107,8 +109,8 @@ impl Ring {
         }
     }
 
-    /// Waits until the first node's partitions have joined their shared logs, which changes their preferred leaders. Some
-    /// rings never share logs, so the wait may end without that.
+    /// Waits until the first node's partitions have joined their shared logs, which changes their preferred
+    /// leaders. Some rings never share logs, so the wait may end without that.
     fn await_shared_logs(&self) {
         let have_joined = || {
             let Ok((200, page)) = crate::http::get(self.node(0)?.client_addr(), "/metrics") else {

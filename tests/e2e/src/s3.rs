@@ -43,7 +43,8 @@ pub struct S3 {
     _data: TempDir,
 }
 
-/// SeaweedFS names its Unix sockets after its ports, so two servers need different ports even at different addresses.
+/// SeaweedFS names its Unix sockets after its ports, so two servers need different ports even at different
+/// addresses.
 fn free_ports() -> std::io::Result<Vec<u16>> {
     let listeners = PORT_FLAGS.map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
     listeners.into_iter().map(|listener| Ok(listener?.local_addr()?.port())).collect()

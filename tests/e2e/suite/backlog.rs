@@ -38,7 +38,8 @@ impl Setup {
         Direct::new(self.ring.client([index]), SMALL_WRITE_TIMEOUT)
     }
 
-    /// Sends `count` writes of `bytes` each to the leader at once. Each task returns its key if the write was acknowledged.
+    /// Sends `count` writes of `bytes` each to the leader at once. Each task returns its key if the write was
+    /// acknowledged.
     fn write_large(&self, count: usize, bytes: usize) -> JoinSet<Res<String>> {
         let mut writes = JoinSet::new();
         for key in (0..count).map(|number| format!("large-{number}")) {
@@ -54,7 +55,8 @@ impl Setup {
         writes
     }
 
-    /// Kills one follower, and pauses the other while the leader gets large writes. Returns the nodes that run.
+    /// Kills one follower, and pauses the other while the leader gets large writes. Returns the nodes that
+    /// run.
     fn build_backlog(&mut self) -> Res<[usize; 2]> {
         let [dead, paused] = self.followers;
         self.ring.inject(Fault::Kill, dead)?;
@@ -98,7 +100,8 @@ pub(crate) fn behind_a_pause() -> Res<()> {
     setup.serves(&setup.followers, SERVES_WITHIN)
 }
 
-/// Sixteen writes of 15 MiB reach a healthy memory-only ring at once. Some may be refused, but the ring keeps serving.
+/// Sixteen writes of 15 MiB reach a healthy memory-only ring at once. Some may be refused, but the ring keeps
+/// serving.
 pub(crate) fn concurrent_writes() -> Res<()> {
     const BYTES: usize = 15 << 20;
     let setup = Setup::start(Ring::namespaces(3)?.flags(&FLAGS).prepare()?)?;

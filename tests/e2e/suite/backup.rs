@@ -44,7 +44,8 @@ async fn connect(nodes: &[Node]) -> Res<Client> {
     Client::builder(nodes.iter().map(Node::endpoint)).deadline(TIMEOUT).connect().await.map_err(text)
 }
 
-/// Moves money between accounts until it is dropped. Each transfer also creates or deletes a receipt for its teller.
+/// Moves money between accounts until it is dropped. Each transfer also creates or deletes a receipt for its
+/// teller.
 async fn teller(kv: Client, teller: u64, transfers: Arc<AtomicU64>) {
     for n in 0..u64::MAX {
         let (from, to) = ((n * 7 + teller) % ACCOUNTS, (n * 11 + teller * 5) % ACCOUNTS);

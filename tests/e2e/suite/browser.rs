@@ -49,7 +49,8 @@ pub(crate) fn dashboard() -> Res<()> {
     run_script("main.py", &nodes, &large_ring::start(loopback(10))?.to_string())
 }
 
-/// Every view of a durable ring with zones at two widths, healthy and without a quorum. The script kills two of the nodes.
+/// Every view of a durable ring with zones at two widths, healthy and without a quorum. The script kills two
+/// of the nodes.
 pub(crate) fn outage() -> Res<()> {
     run_script("outage.py", &durable_ring(3)?, "")
 }

@@ -1,4 +1,5 @@
-//! One user gives every protocol the same abuse, on a nearly full durable ring whose address space is limited.
+//! One user gives every protocol the same abuse, on a nearly full durable ring whose address space is
+//! limited.
 
 mod calls;
 pub(crate) mod large_reads;
@@ -59,7 +60,8 @@ impl User {
     }
 }
 
-/// Reads until it is clear whether a call was served. The only acceptable refusals are those of the budget and of a full node.
+/// Reads until it is clear whether a call was served. The only acceptable refusals are those of the budget
+/// and of a full node.
 async fn is_served(response: &mut Response, bytes_min: usize) -> Outcome<bool> {
     let mut text = String::new();
     loop {
@@ -93,7 +95,8 @@ async fn is_served(response: &mut Response, bytes_min: usize) -> Outcome<bool> {
     }
 }
 
-/// Sends a call on so many connections, and returns how many were served. All stay open, unread, until the end.
+/// Sends a call on so many connections, and returns how many were served. All stay open, unread, until the
+/// end.
 async fn burst(user: &User, call: &Call, connections: usize, bytes_min: usize) -> Outcome<usize> {
     let one = |(user, call): (User, Call)| async move {
         let mut response = user.send(&call).await?;
@@ -168,7 +171,8 @@ async fn fill(kv: &Client, user: &User) -> Outcome<()> {
     Ok(())
 }
 
-/// The connections of the last abuse are closed, so the node has to release their responses. Until then, these count to the user's share.
+/// The connections of the last abuse are closed, so the node has to release their responses. Until then,
+/// these count to the user's share.
 async fn await_end_of_last_abuse(ring: &Ring, user: &User) -> Outcome<()> {
     // A node answers on a closed HTTP/1 connection for another ten seconds.
     let sockets = format!("/proc/{}/fd", ring.pids()[0]);

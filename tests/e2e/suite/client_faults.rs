@@ -1,7 +1,9 @@
-//! The faults that every client library must survive. Each scenario runs the Rust, Go and both Python clients at once.
+//! The faults that every client library must survive. Each scenario runs the Rust, Go and both Python clients
+//! at once.
 //!
 //! Invariants, which [`load`] and [`effects`] check in each scenario:
-//! 1. An acknowledged write is applied once, a refused one never, and one with an unknown outcome at most once.
+//! 1. An acknowledged write is applied once, a refused one never, and one with an unknown outcome at most
+//!    once.
 //! 2. A transaction is applied as a whole.
 
 mod bursts;
@@ -41,7 +43,8 @@ const MEMBERS_LEARNT: Duration = Duration::from_secs(8);
 /// Nodes and clients have read a changed file after this time.
 const FILE_RELOADED: Duration = Duration::from_secs(4);
 
-/// Through the faults, each client keeps its lock, misses no change, and sees no error but that of a single write in flight.
+/// Through the faults, each client keeps its lock, misses no change, and sees no error but that of a single
+/// write in flight.
 fn survives(
     site: &mut Site,
     endpoints: impl Fn(Language) -> String,
@@ -138,7 +141,8 @@ pub(crate) fn older_nodes() -> Res<()> {
     load::check_ledgers(&site, &clients)
 }
 
-/// First the user's token is replaced, and then the ring's secret. The restarts make the clients connect again.
+/// First the user's token is replaced, and then the ring's secret. The restarts make the clients connect
+/// again.
 pub(crate) fn rotated_credential() -> Res<()> {
     let mut site = Site::start_secured(&[])?;
     let endpoints = site.endpoints();
@@ -313,7 +317,8 @@ pub(crate) fn cancellation() -> Res<()> {
     let mut clients = Client::all(&site, |_| site.endpoints())?;
     load::each(&mut clients, |client| {
         for write in [Write::all(), vec![Write::Locked]].concat() {
-            // The delay grows until the call succeeds a few times, so that it is cut at every stage on any machine.
+            // The delay grows until the call succeeds a few times, so that it is cut at every stage on any
+            // machine.
             let (mut delay, mut successes, mut failures) = (Duration::from_micros(1), 0, 0);
             while successes < 5 {
                 ensure(delay < TIMEOUT / 4, || format!("{write:?} no longer succeeds"))?;

@@ -1,6 +1,8 @@
-//! Runs `compatibility/script.txt` with the previous release's command line and with this one, against rings of both.
+//! Runs `compatibility/script.txt` with the previous release's command line and with this one, against rings
+//! of both.
 //!
-//! What the previous release does by itself is the reference for the other three pairs. The script's head explains its syntax.
+//! What the previous release does by itself is the reference for the other three pairs. The script's head
+//! explains its syntax.
 
 mod compare;
 

@@ -1,6 +1,7 @@
 //! Consul's HTTP API, beside the real Consul and under its real clients.
 //!
-//! They run in a private network without a default route, and with their update checks and usage reports turned off.
+//! They run in a private network without a default route, and with their update checks and usage reports
+//! turned off.
 
 mod calls;
 pub(crate) mod clients;

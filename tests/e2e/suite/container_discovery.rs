@@ -1,5 +1,5 @@
-//! `kvnode register --docker` with real engines, as the files in `deploy/` run it. The labelled containers and their
-//! clients use kvnode's image, because the engines have no other.
+//! `kvnode register --docker` with real engines, as the files in `deploy/` run it. The labelled containers
+//! and their clients use kvnode's image, because the engines have no other.
 
 use crate::deployment::{SETTLES_WITHIN, Target};
 use crate::multi_host::Site;

@@ -116,7 +116,8 @@ const LEASE_TTL_S: i64 = 3600;
 /// Keys that [`populate`] writes.
 const POPULATED_KEYS: u64 = 6 + 150 + 150 + 2;
 
-/// Writes every kind of data: plain keys with and without a TTL, a collection, and etcd keys that are binary, typed or leased.
+/// Writes every kind of data: plain keys with and without a TTL, a collection, and etcd keys that are binary,
+/// typed or leased.
 fn populate(node: &Node) -> Res<()> {
     for args in [
         &["plain", "v"][..],

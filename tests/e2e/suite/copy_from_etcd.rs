@@ -42,7 +42,8 @@ fn numbered(prefix: &str, n: usize) -> (Vec<u8>, Vec<u8>) {
     (format!("{prefix}/{}", n % 300).into_bytes(), n.to_string().into_bytes())
 }
 
-/// Both ends have the same keys, values and leases, and no revision is lower at the destination. Returns the number of keys.
+/// Both ends have the same keys, values and leases, and no revision is lower at the destination. Returns the
+/// number of keys.
 fn compare(source: &Ctl, destination: &Ctl) -> Res<usize> {
     let (a, b) = (source.json(&["get", "", "--from-key"])?, destination.json(&["get", "", "--from-key"])?);
     ensure(a["count"] == b["count"], || {
@@ -69,7 +70,8 @@ fn lock_queue(end: &Ctl) -> Res<String> {
     end.run(&["get", "--prefix", "lock/", "--sort-by=CREATE", "--keys-only"])
 }
 
-/// A copy follows a busy cluster while both ends lose a server, and the cut-over leaves equal data at higher revisions.
+/// A copy follows a busy cluster while both ends lose a server, and the cut-over leaves equal data at higher
+/// revisions.
 pub(crate) fn follow() -> Res<()> {
     let mut etcd = Etcd::start(&[12, 13, 14].map(loopback), &[])?;
     let mut ring = Ring::processes(3).start_nodes()?;
@@ -205,7 +207,8 @@ pub(crate) fn errors() -> Res<()> {
     expect_error(&copy_once(&ends, 6)?, "KV-CONN-001", "the source")
 }
 
-/// Relays connections to `target`. `largest` becomes the most bytes that it has sent in answer to one gRPC call.
+/// Relays connections to `target`. `largest` becomes the most bytes that it has sent in answer to one gRPC
+/// call.
 fn relay(listener: &TcpListener, target: &str, largest: &Arc<AtomicUsize>) -> std::io::Result<()> {
     const DATA: u8 = 0;
     loop {

@@ -68,8 +68,9 @@ fn holds(machine: &Machine, endpoint: &str) -> Res<()> {
     ensure(read == "hello", || format!("{} gives {read:?}", machine.address()))
 }
 
-/// A single node keeps its data when it is upgraded, removed, and given another address. A ring keeps it when all nodes
-/// stop and the first is reinstalled. Members are upgraded and purged without a failed call at the others.
+/// A single node keeps its data when it is upgraded, removed, and given another address. A ring keeps it when
+/// all nodes stop and the first is reinstalled. Members are upgraded and purged without a failed call at the
+/// others.
 pub(crate) fn package() -> Res<()> {
     in_folder(on_machines)
 }
@@ -151,7 +152,8 @@ fn on_machines(folder: &Path) -> Res<()> {
     ensure(left.is_empty(), || format!("the purge has left {left}"))
 }
 
-/// Both services may bind the port of DNS. An upgrade restarts the agent but no node that was disabled, and a purge leaves nothing.
+/// Both services may bind the port of DNS. An upgrade restarts the agent but no node that was disabled, and a
+/// purge leaves nothing.
 pub(crate) fn agent() -> Res<()> {
     in_folder(|folder| {
         let (old, new) = (build(folder, "0.0.1")?, build(folder, "0.0.2")?);
@@ -185,8 +187,8 @@ pub(crate) fn agent() -> Res<()> {
     })
 }
 
-/// The units under `deploy/systemd` save a backup of a node with certificates and a root token, and the timer is scheduled.
-/// The command in the service's header makes a copy that verifies.
+/// The units under `deploy/systemd` save a backup of a node with certificates and a root token, and the timer
+/// is scheduled. The command in the service's header makes a copy that verifies.
 pub(crate) fn backup_timer() -> Res<()> {
     in_folder(|folder| {
         let package = build(folder, "0.0.1")?;
@@ -221,7 +223,8 @@ token=$(kvnode user add backup --read '' --administer --ca-file ca.pem --token-f
 printf '%s\n' KVNODE_CA_FILE=/etc/kvnode/ca.pem "KVNODE_TOKEN=$token" >/etc/default/kvnode-backup
 "#;
 
-/// A lone memory-only node keeps its data when it gets a secret. The service sees a rotation that edits its file.
+/// A lone memory-only node keeps its data when it gets a secret. The service sees a rotation that edits its
+/// file.
 pub(crate) fn moves_to_a_secret() -> Res<()> {
     in_folder(|folder| {
         let package = build(folder, "0.0.1")?;
@@ -264,7 +267,8 @@ fn restarts_with_data(machine: &Machine, script: &str, read: &str) -> Res<()> {
     shell(machine, "test ! -e /run/kvnode-keeper-users.toml; ! systemctl is-active kvnode-keeper").map(|_| ())
 }
 
-/// Makes certificates and users, readable by root alone, and names them in the settings. No token is left for the scripts.
+/// Makes certificates and users, readable by root alone, and names them in the settings. No token is left for
+/// the scripts.
 const SECURE: &str = r#"
 kvnode certs authority; kvnode certs node kv.example 127.0.0.1
 kvnode user --users users.toml add app --write '' >/opt/app.token
@@ -275,8 +279,8 @@ const READ: &str = "kvnode get config --collection etcd";
 const READ_SECURED: &str = "kvnode get config --collection etcd --token-file /opt/app.token \
     --ca-file ca.pem --cert-file node.pem --key-file node-key.pem";
 
-/// The previous release's package is upgraded on a lone node with only etcd data: as it is installed, and memory-only
-/// with TLS and users.
+/// The previous release's package is upgraded on a lone node with only etcd data: as it is installed, and
+/// memory-only with TLS and users.
 pub(crate) fn from_last_release() -> Res<()> {
     in_folder(|folder| {
         let old = build_previous(folder)?;

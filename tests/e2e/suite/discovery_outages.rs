@@ -1,7 +1,9 @@
-//! HAProxy and Traefik in front of three hosts with agents, while the ring loses its quorum, restarts empty, and is restored.
+//! HAProxy and Traefik in front of three hosts with agents, while the ring loses its quorum, restarts empty,
+//! and is restored.
 //!
-//! Each host runs a node, an agent and one container. The container is an instance of `web` by its label, and one of `api` by a single
-//! request to the agent. HAProxy asks each host's agent about `api`, and Traefik follows the catalog.
+//! Each host runs a node, an agent and one container. The container is an instance of `web` by its label, and
+//! one of `api` by a single request to the agent. HAProxy asks each host's agent about `api`, and Traefik
+//! follows the catalog.
 
 use crate::deployment::SETTLES_WITHIN;
 use crate::discovery_recipe::{IMPORT_BUSYBOX, prints, recipe, shell};

@@ -1,4 +1,5 @@
-//! The DNS port of a real node: what depends on its sockets or its ring. `protocols/dns/src/tests.rs` covers the messages.
+//! The DNS port of a real node: what depends on its sockets or its ring. `protocols/dns/src/tests.rs` covers
+//! the messages.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use harness::daemon::output;
@@ -15,7 +16,8 @@ use std::time::Duration;
 pub(crate) const PORT: u16 = 5300;
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Why these tests cannot run here, if so. `program` is the command that prints the version of the software under test.
+/// Why these tests cannot run here, if so. `program` is the command that prints the version of the software
+/// under test.
 pub(crate) fn missing(program: &[&str]) -> Option<String> {
     let fails = |words: &[&str]| output(Command::new(words.first()?).args(&words[1..])).err();
     fails(&["dig", "-v"]).or_else(|| fails(program)).or_else(harness::network::missing)
@@ -80,7 +82,8 @@ pub(crate) fn query(id: u8, name: &str) -> Vec<u8> {
     message
 }
 
-/// Sends A queries in one write and half-closes. Returns each response's query index and code, in order of arrival.
+/// Sends A queries in one write and half-closes. Returns each response's query index and code, in order of
+/// arrival.
 pub(crate) fn pipeline(server: SocketAddr, names: &[&str]) -> Res<Vec<(u8, u8)>> {
     let mut request = Vec::new();
     for (id, name) in (0..).zip(names) {
@@ -106,7 +109,8 @@ pub(crate) fn pipeline(server: SocketAddr, names: &[&str]) -> Res<Vec<(u8, u8)>>
     Ok(responses)
 }
 
-/// Sends a response and then a query from `client` to `server`. Returns the source and id of the first datagram back.
+/// Sends a response and then a query from `client` to `server`. Returns the source and id of the first
+/// datagram back.
 fn exchange_datagrams(client: IpAddr, server: SocketAddr) -> io::Result<(SocketAddr, u8)> {
     let socket = UdpSocket::bind((client, 0))?;
     socket.set_read_timeout(Some(TIMEOUT))?;

@@ -27,7 +27,8 @@ fn lookups(node: Ipv4Addr, outcome: &str) -> Res<u64> {
         .ok_or(format!("there is no {name}"))
 }
 
-/// Runs `action` while it asks `node` for `web` every 10 ms. Every query must get its one address, without waiting for a quorum.
+/// Runs `action` while it asks `node` for `web` every 10 ms. Every query must get its one address, without
+/// waiting for a quorum.
 fn always_resolves(node: Ipv4Addr, what: &str, action: impl FnOnce() -> Res<()> + Send) -> Res<()> {
     let failed = |e: std::io::Error| format!("{what}: a query failed: {e}");
     let socket = UdpSocket::bind((HOST, 0)).map_err(failed)?;

@@ -1,4 +1,5 @@
-//! The Erlang interface with Debian's `erl` and JInterface. Both use fixed ports, so each case has a private network.
+//! The Erlang interface with Debian's `erl` and JInterface. Both use fixed ports, so each case has a private
+//! network.
 
 use harness::daemon::output;
 use harness::poll::{ensure, until};
@@ -42,7 +43,8 @@ fn run(program: &str, args: &[&str], erl_flags: &str) -> Res<String> {
     }
 }
 
-/// Runs a scenario of `scenarios.escript`. The distribution starts with the runtime, which must not read a cookie file.
+/// Runs a scenario of `scenarios.escript`. The distribution starts with the runtime, which must not read a
+/// cookie file.
 fn scenario(name: &str, erl_flags: &str, cookie: &str, args: &[&str]) -> Res<()> {
     let script = source("erlang/scenarios.escript");
     run("escript", &[&[&script, name, cookie], args].concat(), &format!("{erl_flags} -setcookie unused"))
@@ -103,7 +105,8 @@ impl Drop for Running {
     }
 }
 
-/// The node registers with a running epmd and replaces it when it ends. Clients of this machine may use their own host name.
+/// The node registers with a running epmd and replaces it when it ends. Clients of this machine may use their
+/// own host name.
 pub(crate) fn epmd_and_java() -> Res<()> {
     let epmd = Command::new("epmd")
         .env_remove("ERL_EPMD_PORT")

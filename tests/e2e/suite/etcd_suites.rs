@@ -29,7 +29,8 @@ pub(crate) const CLIENTS: Packages = Packages {
 const AETCD: [&str; 4] = ["test_kv.py", "test_lease.py", "test_lock.py", "test_watch.py"];
 const ETCD3: &str = "TestEtcd3 and not lock and not establishment and not serializable and \
     (watch or transaction or lease or compact or replace or range or prefix or status)";
-/// This test of `etcd3` compacts at revision 2. A ring's revisions start from the clock, so it gets a ring that starts at 1.
+/// This test of `etcd3` compacts at revision 2. A ring's revisions start from the clock, so it gets a ring
+/// that starts at 1.
 const ETCD3_AT_REVISION_2: &str = "test_watch_key_with_revision_compacted";
 
 fn run(command: &mut Command) -> Res<String> {

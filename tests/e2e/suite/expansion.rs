@@ -1,4 +1,5 @@
-//! Requests and values that are small on the wire and huge when decoded, sent to every interface of a node with little memory.
+//! Requests and values that are small on the wire and huge when decoded, sent to every interface of a node
+//! with little memory.
 
 use crate::memory::{CONTAINER_KIB, LIMIT, peak_kib};
 use harness::grpc::Grpc;
@@ -62,7 +63,8 @@ fn connect(node: &Node) -> std::io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Posts a request and checks that the answer, headers included, contains `expected` and that the node stayed within its bound.
+/// Posts a request and checks that the answer, headers included, contains `expected` and that the node stayed
+/// within its bound.
 fn post(node: &Node, path: &str, kind: &str, body: &[u8], expected: &str) -> Res<()> {
     let fail = |e: std::io::Error| format!("{path}: {e}");
     let mut stream = connect(node).map_err(fail)?;
@@ -85,7 +87,8 @@ fn small_node() -> Res<Node> {
         .start_node()
 }
 
-/// A request over a count limit gets that limit's error, and any other that does not fit into memory is refused for that.
+/// A request over a count limit gets that limit's error, and any other that does not fit into memory is
+/// refused for that.
 pub(crate) fn requests() -> Res<()> {
     let node = small_node()?;
     let empty = |number, count| field(number, b"").repeat(count);
@@ -163,7 +166,8 @@ pub(crate) fn stored_values() -> Res<()> {
     client.put_value("short", short).map_err(|status| status.message().to_owned())?;
     let conflict = nested(&[1, 4], &[field(1, b"short"), field(2, &NULL), field(3, &NULL)].concat());
     post(&node, "/kvnode.v1.Kv/Batch", GRPC, &conflict.repeat(1000), NO_MEMORY_FOR_ANSWER)?;
-    // A hundred ranges over a thousand short keys are 2 MB of protobuf, and would be a hundred times that as trees.
+    // A hundred ranges over a thousand short keys are 2 MB of protobuf, and would be a hundred times that as
+    // trees.
     let put = |n: usize| {
         nested(&[3, 1], &[field(1, format!("s{n}").as_bytes()), field(2, &field(1, b"v"))].concat())
     };
@@ -187,7 +191,8 @@ pub(crate) fn stored_values() -> Res<()> {
     within_bound(&node, "Get")
 }
 
-/// A short request asks for large values many times. Each request goes to a new node, so that its peak is its own.
+/// A short request asks for large values many times. Each request goes to a new node, so that its peak is its
+/// own.
 pub(crate) fn repeated_reads() -> Res<()> {
     const KEYS: usize = 15;
     let call = |method: &str, params: &str| format!(r#"{{"id":0,"method":"{method}","params":[{params}]}}"#);
@@ -217,10 +222,12 @@ pub(crate) fn repeated_reads() -> Res<()> {
     Ok(())
 }
 
-/// The event loop frees what other threads decoded. The allocator must reuse those blocks, or dead values stay resident.
+/// The event loop frees what other threads decoded. The allocator must reuse those blocks, or dead values
+/// stay resident.
 pub(crate) fn refused_values() -> Res<()> {
     const VALUE_BYTES: usize = 8 << 20;
-    /// Two copies are alive at a time. The rest is for free blocks that the allocator has not yet returned to the system.
+    /// Two copies are alive at a time. The rest is for free blocks that the allocator has not yet returned to
+    /// the system.
     const GROWTH_KIB_MAX: u64 = 9 * (8 << 10);
     let node = small_node()?;
     let before = peak_kib(&node)?;

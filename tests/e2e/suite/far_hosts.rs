@@ -1,4 +1,5 @@
-//! The server's own timeouts, which the simulator does not run, at the longest round trip that the defaults support.
+//! The server's own timeouts, which the simulator does not run, at the longest round trip that the defaults
+//! support.
 
 use harness::grpc::Grpc;
 use harness::links::{Link, Links};

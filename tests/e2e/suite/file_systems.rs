@@ -1,4 +1,5 @@
-//! A durable node on real file systems that another program fills. The mounts are in the case's own namespace.
+//! A durable node on real file systems that another program fills. The mounts are in the case's own
+//! namespace.
 
 use harness::daemon::output;
 use harness::poll::{ensure, until};

@@ -1,7 +1,9 @@
-//! Four shares of `examples/python/index.py`, from the end of an upgrade through the faults of nodes and consumers.
+//! Four shares of `examples/python/index.py`, from the end of an upgrade through the faults of nodes and
+//! consumers.
 //!
-//! The example counts the changes that it applies, and the writers count those that they commit. After the initial
-//! listing both numbers must grow alike, so a lost or repeated change shows even if a later one has repaired the index.
+//! The example counts the changes that it applies, and the writers count those that they commit. After the
+//! initial listing both numbers must grow alike, so a lost or repeated change shows even if a later one has
+//! repaired the index.
 
 use harness::address::loopback;
 use harness::binary::{kvnode, scratch, workspace};
@@ -65,7 +67,8 @@ impl Site {
         })
     }
 
-    /// Pauses the writers until the index is exact, and returns by how much the applied changes exceed the written ones.
+    /// Pauses the writers until the index is exact, and returns by how much the applied changes exceed the
+    /// written ones.
     fn await_exact(&mut self, after: &str, expected_excess: Option<i64>) -> Res<i64> {
         self.await_writes()?;
         self.ring.administer(&["put", "paused", "true"])?;

@@ -1,7 +1,7 @@
 //! The system tests that every change must pass. `.ci/full` runs the others.
 //!
-//! With the gate's chaos runs, they have a budget of four minutes on two cores. They run debug builds, of the previous
-//! release too, so none of them may depend on speed.
+//! With the gate's chaos runs, they have a budget of four minutes on two cores. They run debug builds, of the
+//! previous release too, so none of them may depend on speed.
 
 /// The beginnings of their names. They start in this order, so the long ones come first.
 pub(crate) const CASES: &[&str] = &[

@@ -18,7 +18,8 @@ fn run(script: &str, args: &[&str]) -> Res<()> {
     Ok(())
 }
 
-/// Without a cluster, the chart passes `helm lint`, fits the schemas, refuses wrong values and agrees with the manifests.
+/// Without a cluster, the chart passes `helm lint`, fits the schemas, refuses wrong values and agrees with
+/// the manifests.
 pub(crate) fn rendered() -> Res<()> {
     run("rendered.py", &[env!("CARGO_PKG_VERSION")])
 }

@@ -1,7 +1,7 @@
 //! An unmodified kube-apiserver that stores its objects in a ring with TLS and users.
 //!
-//! `kube-apiserver`, `kubeadm` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it with 1 GiB of
-//! secrets instead of 70 MB, which takes about 10 GiB of memory:
+//! `kube-apiserver`, `kubeadm` (conda-forge: `kubernetes-server`) and `curl` must be on `PATH`. To restart it
+//! with 1 GiB of secrets instead of 70 MB, which takes about 10 GiB of memory:
 //!
 //!     WIRE_TEST_KUBE_SECRETS=1534 cargo xtask test system kube_apiserver::it_restarts
 
@@ -29,7 +29,8 @@ const SECRET_BYTES: usize = 700_000;
 const SECRET_WRITERS: usize = 4;
 /// What each secret adds to the time that kube-apiserver gets to start.
 const LOAD_TIME_PER_SECRET: Duration = Duration::from_millis(250);
-/// A call that goes to a paused or partitioned node hangs, as it does with etcd. The workload gives up on it after this.
+/// A call that goes to a paused or partitioned node hangs, as it does with etcd. The workload gives up on it
+/// after this.
 const FAULT_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn missing() -> Option<String> {
@@ -108,8 +109,8 @@ pub(crate) fn graceful() -> Res<()> {
     })
 }
 
-/// A ring of the previous release is upgraded without a failed call, and then has all its nodes killed at once.
-/// Every object is kept, and an API watch continues without a gap.
+/// A ring of the previous release is upgraded without a failed call, and then has all its nodes killed at
+/// once. Every object is kept, and an API watch continues without a gap.
 pub(crate) fn upgrade_and_outage() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.use_data_dirs();
@@ -135,7 +136,8 @@ pub(crate) fn upgrade_and_outage() -> Res<()> {
     history.verify().map_err(|e| server.explain(&e))
 }
 
-/// A backup of one node is restored into three. The objects are as they were, and resource versions do not go back.
+/// A backup of one node is restored into three. The objects are as they were, and resource versions do not go
+/// back.
 pub(crate) fn restored() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.start_node(0)?;

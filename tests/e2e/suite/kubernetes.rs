@@ -36,8 +36,9 @@ fn new_volume(last: u8) -> Res<String> {
     Ok(volume.to_string_lossy().into_owned())
 }
 
-/// Runs processes with the pods' variables, and with addresses in place of their names. A pod that waits for the
-/// others is live but not ready. A pod that has left comes back with its old volume, as after scaling down and up.
+/// Runs processes with the pods' variables, and with addresses in place of their names. A pod that waits for
+/// the others is live but not ready. A pod that has left comes back with its old volume, as after scaling
+/// down and up.
 pub(crate) fn manifest() -> Res<()> {
     let spec = pod()?;
     let variables = spec["variables"].as_object().ok_or("the pod has no variables")?;

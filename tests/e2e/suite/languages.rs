@@ -1,4 +1,5 @@
-//! The Python package, and the examples of `docs/guide/clients.md` against a ring that loses the node that they use.
+//! The Python package, and the examples of `docs/guide/clients.md` against a ring that loses the node that
+//! they use.
 
 use harness::binary::{BINARY_VARIABLE, debug_kvnode, kvnode, scratch, target_dir, workspace};
 use harness::daemon::{Daemon, output};
@@ -64,7 +65,8 @@ pub(crate) fn generate(protoc: &mut Command, generators: &[&str], out: &Path) ->
     output(protoc.arg("-I").arg(workspace().join("proto")).args(files("proto/kvnode/v1")?))
 }
 
-/// Installs the Python package into a scratch directory, and returns a maker of interpreters that import it from there.
+/// Installs the Python package into a scratch directory, and returns a maker of interpreters that import it
+/// from there.
 fn install_python_package() -> Res<impl Fn() -> Command> {
     let (python, site) = (interpreter(GRPC)?, scratch("site")?);
     let mut pip = Command::new(&python);

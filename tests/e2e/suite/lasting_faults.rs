@@ -1,8 +1,8 @@
 //! kube-apiserver under load meets faults that do not heal, on kvnode and on etcd.
 //!
-//! Each fault hits the member that leads the etcd key space. kube-apiserver has the endpoints of all other members, so
-//! none of its calls fails merely because it went to the sick one. Beside it, each healthy member gets requests and
-//! readiness checks of its own.
+//! Each fault hits the member that leads the etcd key space. kube-apiserver has the endpoints of all other
+//! members, so none of its calls fails merely because it went to the sick one. Beside it, each healthy member
+//! gets requests and readiness checks of its own.
 //!
 //! After [`GRACE`], none of these may fail on kvnode. etcd's results are only reported.
 //!
@@ -35,7 +35,8 @@ const GRACE: Duration = Duration::from_secs(5);
 /// How long a fault lasts after that.
 const OBSERVED: Duration = Duration::from_secs(7);
 const SIZES: [usize; 2] = [3, 5];
-/// The writer whose history is checked starts a process for each call. Without a pause it would starve the members of CPU time.
+/// The writer whose history is checked starts a process for each call. Without a pause it would starve the
+/// members of CPU time.
 const WRITER_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why the comparison does not run, if so.

@@ -1,4 +1,5 @@
-//! `kvnode replicas` and `kvnode placement` on real processes, under load, and with the previous release's command line.
+//! `kvnode replicas` and `kvnode placement` on real processes, under load, and with the previous release's
+//! command line.
 
 use harness::load::{Load, LoadReport};
 use harness::poll::{ensure, until};
@@ -117,7 +118,8 @@ fn sharing_pairs(ring: &Ring) -> Res<usize> {
     Ok(pairs.filter(|(a, b)| a < b).collect::<BTreeSet<_>>().len())
 }
 
-/// Nine durable nodes of the previous release with scattered replicas are upgraded, and move their keys to the successors.
+/// Nine durable nodes of the previous release with scattered replicas are upgraded, and move their keys to
+/// the successors.
 pub(crate) fn switch_after_an_upgrade() -> Res<()> {
     let nodes = Ring::processes(9).program(&previous_program()?).timeout(TIMEOUT);
     let mut ring = nodes.start_durable(&binary::empty_scratch("data")?)?;

@@ -37,7 +37,8 @@ async fn keep_renewing(client: Direct, id: i64) {
     }
 }
 
-/// Both followers are paused for longer than the TTL. The lease outlasts that, and expires once its renewals stop.
+/// Both followers are paused for longer than the TTL. The lease outlasts that, and expires once its renewals
+/// stop.
 pub(crate) fn lost_quorum() -> Res<()> {
     const TTL: Duration = Duration::from_secs(4);
     let (ring, runtime) = (Ring::namespaces(3)?.start()?, Runtime::new().map_err(|e| e.to_string())?);
@@ -58,7 +59,8 @@ pub(crate) fn lost_quorum() -> Res<()> {
     until("the lease expires", TIMEOUT, || ensure(!is_held()?, || "its key exists".to_owned()))
 }
 
-/// The preferred leader crashes every few seconds, and each new leader restarts the TTL. The lease expires nevertheless.
+/// The preferred leader crashes every few seconds, and each new leader restarts the TTL. The lease expires
+/// nevertheless.
 pub(crate) fn crash_loop() -> Res<()> {
     const TTL: Duration = Duration::from_secs(6);
     const UPTIME: Duration = Duration::from_secs(3);

@@ -1,13 +1,15 @@
 //! Everything on, through a ring's life.
 //!
-//! The nodes have data directories, TLS, users and zones, and serve DNS and Erlang. Each node's clients ([`observers`]) are
-//! waiting for it before it starts, and [`writers`] run throughout. After each phase, and while each fault lasts, every
-//! healthy node must serve every interface. Outside the faults no write may fail.
+//! The nodes have data directories, TLS, users and zones, and serve DNS and Erlang. Each node's clients
+//! ([`observers`]) are waiting for it before it starts, and [`writers`] run throughout. After each phase, and
+//! while each fault lasts, every healthy node must serve every interface. Outside the faults no write may
+//! fail.
 //!
-//! There are three rings, because only a ring that an earlier release has created can be upgraded, and only an empty one
-//! can be restored into:
+//! There are three rings, because only a ring that an earlier release has created can be upgraded, and only
+//! an empty one can be restored into:
 //! 1. This release bootstraps and grows under writes.
-//! 2. The previous release does the same. That ring is upgraded, grows, is backed up, suffers faults, shrinks and is lost.
+//! 2. The previous release does the same. That ring is upgraded, grows, is backed up, suffers faults, shrinks
+//!    and is lost.
 //! 3. This release bootstraps and grows without any data, and the backup is restored.
 
 mod observers;
@@ -237,7 +239,8 @@ impl Life {
         })
     }
 
-    /// Checks that the node is ready, and refuses plain text, a client without a token, and a write of a reader.
+    /// Checks that the node is ready, and refuses plain text, a client without a token, and a write of a
+    /// reader.
     fn check_access(&self, index: usize) -> Res<()> {
         let endpoint = self.ring.endpoint(index);
         let run = |args: &[&str]| cli::run(&[args, &["--endpoint", &endpoint]].concat());
@@ -266,7 +269,8 @@ impl Life {
         })
     }
 
-    /// Restores a backup that began and ended at these points, into a new ring that has grown while it was empty.
+    /// Restores a backup that began and ended at these points, into a new ring that has grown while it was
+    /// empty.
     fn restore(
         &mut self,
         file: &str,

@@ -1,7 +1,7 @@
 //! End-to-end tests with real processes, containers and clients.
 //!
-//! `cargo xtask test` runs them against a static release build, or the one that `WIRE_TEST_BINARY` names. What this machine
-//! cannot run is listed as ignored, and named with its reason at the end.
+//! `cargo xtask test` runs them against a static release build, or the one that `WIRE_TEST_BINARY` names.
+//! What this machine cannot run is listed as ignored, and named with its reason at the end.
 
 mod archive;
 mod backlog;
@@ -107,7 +107,8 @@ enum Need {
     Engines,
     /// The same, with faults, Traefik and a static BusyBox.
     EnginesAndTraefik,
-    /// Machines with systemd, and the programs that the guides use. The case creates its own private networks.
+    /// Machines with systemd, and the programs that the guides use. The case creates its own private
+    /// networks.
     Manual,
     /// The same, and machines with a container engine.
     ManualAndEngines,

@@ -105,7 +105,8 @@ pub(crate) fn mass_deletion() -> Res<()> {
     })
 }
 
-/// A node is filled with values of one size after the other. Every fourth key stays, and so keeps the allocator's pages for its size.
+/// A node is filled with values of one size after the other. Every fourth key stays, and so keeps the
+/// allocator's pages for its size.
 pub(crate) fn changing_sizes() -> Res<()> {
     const LIMIT_MIB: u64 = 128;
     /// Nine tenths of the memory for data. A value takes at most a third more than its size.

@@ -117,7 +117,8 @@ impl Site {
         })
     }
 
-    /// Stops all nodes, deletes the first one's volume, and starts that one alone. It must wait for the others.
+    /// Stops all nodes, deletes the first one's volume, and starts that one alone. It must wait for the
+    /// others.
     fn wipe_first(&self, stop: &dyn Fn(&Machine) -> Res<()>, start: &dyn Fn(&Machine) -> Res<()>) -> Res<()> {
         let (first, lost, survivor) = (&self.machines[0], self.node(0).id()?, self.node(1).id()?);
         self.machines.iter().try_for_each(stop)?;
@@ -169,7 +170,8 @@ fn is_in(machine: &Machine, container: &str, network: &str) -> Res<()> {
     })
 }
 
-/// `docker run` on each. The first node loses its volume, a machine fails and returns, and a node moves to a new machine.
+/// `docker run` on each. The first node loses its volume, a machine fails and returns, and a node moves to a
+/// new machine.
 pub(crate) fn by_run() -> Res<()> {
     let mut site = Site::start()?;
     for machine in &site.machines {
@@ -220,7 +222,8 @@ pub(crate) fn by_run() -> Res<()> {
     })
 }
 
-/// Three memory-only nodes on each machine. Each machine in turn loses its power, and returns with empty nodes.
+/// Three memory-only nodes on each machine. Each machine in turn loses its power, and returns with empty
+/// nodes.
 pub(crate) fn nine_nodes() -> Res<()> {
     let mut site = Site::start()?;
     let join: Vec<String> = site.machines.iter().map(Machine::address).collect();

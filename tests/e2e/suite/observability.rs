@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 /// How long an idle ring is observed. The observation is repeated if anything was logged.
 const QUIET: Duration = Duration::from_secs(8);
 const WATCHES: u32 = 4;
-/// Status fields that change from one moment to the next. The memory `classes` include the call that asks for them.
+/// Status fields that change from one moment to the next. The memory `classes` include the call that asks for
+/// them.
 const VOLATILE_FIELDS: [&str; 6] = [
     "classes",
     "link",
@@ -56,7 +57,8 @@ pub(crate) fn quiet() -> Res<()> {
     Err(format!("an idle ring keeps logging, within {QUIET:?}:\n{output}"))
 }
 
-/// A node on a public address without users warns that it refuses public addresses. Must run in a private network.
+/// A node on a public address without users warns that it refuses public addresses. Must run in a private
+/// network.
 pub(crate) fn public_without_authentication() -> Res<()> {
     // An address reserved for documentation, which no machine has.
     let ip = Ipv4Addr::new(203, 0, 113, 7);

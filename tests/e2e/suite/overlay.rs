@@ -1,9 +1,11 @@
 //! A ring of containers on an overlay network, whose three hosts are far apart.
 //!
-//! A fourth node joins, all nodes restart in turn, and a host is cut off. Transfers ([`ledger`]) and snapshots ([`auditor`]) run throughout.
+//! A fourth node joins, all nodes restart in turn, and a host is cut off. Transfers ([`ledger`]) and
+//! snapshots ([`auditor`]) run throughout.
 //!
 //! Invariants:
-//! 1. Nothing that was acknowledged is lost, no transfer is applied twice, and every snapshot has the right total.
+//! 1. Nothing that was acknowledged is lost, no transfer is applied twice, and every snapshot has the right
+//!    total.
 //! 2. Before the first cut, no transaction of a client that knows all nodes fails.
 //! 3. During a cut, the other hosts serve their clients. After it, all do.
 
@@ -34,7 +36,8 @@ const FAR: Link = Link::new(20, 80);
 const ENGINES_RANGE: &str = "10.2.1.128/25";
 /// The index of each node's host. The last node joins later.
 const HOSTS: [usize; 4] = [0, 1, 2, 1];
-/// The data that joins and restarts move is written and read in batches of this many values, which make 1 MiB.
+/// The data that joins and restarts move is written and read in batches of this many values, which make 1
+/// MiB.
 const BATCH: u64 = 64;
 const VALUE_BYTES: u64 = 16 << 10;
 /// The deadline of a client that must see no error. It allows for a loaded machine.

@@ -31,8 +31,8 @@ fn replace_last(length: usize, number: usize) -> Patch {
     Patch::Operations(Value::encode(&Data::List((length - 10..length).map(operation).collect())))
 }
 
-/// Hundreds of small patches of a long list arrive at once. They may wait or be refused, but another key stays readable
-/// at every node.
+/// Hundreds of small patches of a long list arrive at once. They may wait or be refused, but another key
+/// stays readable at every node.
 pub(crate) fn patches() -> Res<()> {
     const LENGTH: usize = 2_000_000;
     /// Three nodes that share two cores with the test are slower than the promised second.
@@ -170,8 +170,8 @@ pub(crate) fn clients() -> Res<()> {
     ensure(added == 0, || format!("a node was suspected {added} times for being busy"))
 }
 
-/// Six nodes in three zones are more than half full when one dies. No other takes more replicas than fit, so some partitions
-/// stay under-replicated, and every node keeps serving.
+/// Six nodes in three zones are more than half full when one dies. No other takes more replicas than fit, so
+/// some partitions stay under-replicated, and every node keeps serving.
 pub(crate) fn replacement() -> Res<()> {
     const LIMIT_BYTES: u64 = 60 << 20;
     /// The allocator would round a value of 32 KiB with its header up to 40 KiB.

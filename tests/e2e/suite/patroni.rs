@@ -1,4 +1,5 @@
-//! Two unmodified Patroni instances with PostgreSQL, which hold their leader lock in a ring with TLS and users.
+//! Two unmodified Patroni instances with PostgreSQL, which hold their leader lock in a ring with TLS and
+//! users.
 
 pub(crate) mod instance;
 
@@ -14,8 +15,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Runs `scenario` while rows are inserted at both instances. `primary` must commit every one and `standby` none.
-/// Returns the ids of the committed rows.
+/// Runs `scenario` while rows are inserted at both instances. `primary` must commit every one and `standby`
+/// none. Returns the ids of the committed rows.
 fn with_one_primary(
     primary: Instance,
     standby: Instance,
@@ -60,7 +61,8 @@ fn wait_for_renewals(primary: &Daemon) -> Res<()> {
     })
 }
 
-/// Faults of the node that the primary uses cause no failover. The death of the primary does, and loses no row.
+/// Faults of the node that the primary uses cause no failover. The death of the primary does, and loses no
+/// row.
 pub(crate) fn faults() -> Res<()> {
     let mut ring = Ring::namespaces(3)?.prepare()?;
     ring.secure()?;

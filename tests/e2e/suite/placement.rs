@@ -10,7 +10,8 @@ use std::time::Duration;
 
 const REPLICAS: u64 = 3 * 1024;
 
-/// Waits until the ring has exactly its replicas, evenly spread, and no longer changes. Returns each node's count.
+/// Waits until the ring has exactly its replicas, evenly spread, and no longer changes. Returns each node's
+/// count.
 fn settled(nodes: &[Node]) -> Res<Vec<u64>> {
     let mut before = Vec::new();
     until("the ring is balanced", SETTLES_WITHIN, || {

@@ -1,4 +1,5 @@
-//! The production files under `deploy/`. Each ring gets a user and a key, loses its volumes, and is restored from S3.
+//! The production files under `deploy/`. Each ring gets a user and a key, loses its volumes, and is restored
+//! from S3.
 
 use crate::containers::COMPOSED;
 use crate::deployment::{SETTLES_WITHIN, Target};
@@ -185,7 +186,8 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// A container's variables in the namespace `shop`. As in Kubernetes, a value can refer only to the variables before it.
+/// A container's variables in the namespace `shop`. As in Kubernetes, a value can refer only to the variables
+/// before it.
 fn pod_variables(container: &Value, address: &str, secrets: &Path) -> Vec<(String, String)> {
     let mut variables: Vec<(String, String)> = Vec::new();
     for variable in items(&container["env"]) {

@@ -1,4 +1,5 @@
-//! A first node that is restarted with its original settings rejoins its ring and never reports an existing key as missing.
+//! A first node that is restarted with its original settings rejoins its ring and never reports an existing
+//! key as missing.
 
 use harness::address::loopback;
 use harness::grpc::Grpc;

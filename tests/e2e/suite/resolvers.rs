@@ -18,7 +18,8 @@ const WEB: &str = "web.service.kvnode A";
 /// More instances than fit a UDP response.
 const MANY: usize = 40;
 
-/// The trust anchor matches no key. It makes every zone bogus that the configuration does not declare insecure.
+/// The trust anchor matches no key. It makes every zone bogus that the configuration does not declare
+/// insecure.
 const UNBOUND: &str = r#"
 server:
     interface: 127.0.0.1@5353

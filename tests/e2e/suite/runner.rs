@@ -26,7 +26,8 @@ pub(crate) struct Case {
     is_exclusive: bool,
 }
 
-/// A system test that runs alone, because it uses a fixed address, needs the CPU, or asserts a time or a memory size.
+/// A system test that runs alone, because it uses a fixed address, needs the CPU, or asserts a time or a
+/// memory size.
 pub(crate) const fn case(name: &'static str, run: fn() -> Res<()>, needs: Need) -> Case {
     Case { name, run, needs, is_exclusive: true }
 }

@@ -20,7 +20,8 @@ pub(crate) enum ClientFlavor {
     Python,
     /// Percent-encodes what a URL may not contain, and uses the legacy path.
     Ruby,
-    /// Encodes nothing, has no version, ends its text with two line ends, and reads up to the first line feed.
+    /// Encodes nothing, has no version, ends its text with two line ends, and reads up to the first line
+    /// feed.
     Cpp,
 }
 

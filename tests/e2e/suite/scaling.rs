@@ -1,5 +1,6 @@
-//! A ring grows from 3 to 20 nodes and shrinks to 3 again, by starts and SIGTERM alone, while clients transfer between accounts.
-//! All timeouts are the defaults. A node that stays is paused during each change, and then the network fails.
+//! A ring grows from 3 to 20 nodes and shrinks to 3 again, by starts and SIGTERM alone, while clients
+//! transfer between accounts. All timeouts are the defaults. A node that stays is paused during each change,
+//! and then the network fails.
 //!
 //! Invariants:
 //! 1. Every node exits with 0, and none leaves a partition without a quorum.

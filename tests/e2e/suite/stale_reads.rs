@@ -76,7 +76,8 @@ fn expect_not_found(node: &Node) -> Res<()> {
     expect_error(node, &["services", "web", "--stale"], "KV-COL-007")
 }
 
-/// Waits until the node's own replicas answer those reads. In a new ring, they do once they have seen a leader.
+/// Waits until the node's own replicas answer those reads. In a new ring, they do once they have seen a
+/// leader.
 fn wait_not_found_locally(node: &Node) -> Res<()> {
     let elsewhere = || -> Res<u64> { Ok(stale_reads(node, "remote")? + stale_reads(node, "leader")?) };
     until("the local replicas answer", SETTLED_WITHIN, || {
@@ -144,7 +145,8 @@ fn holds(node: &Node, key: &str) -> Res<bool> {
     Ok(location["replicas"].to_string().contains(&format!("{}:", node.ip())))
 }
 
-/// A node of seven loses all its peers. It answers for its own replicas, and is unavailable for the other keys.
+/// A node of seven loses all its peers. It answers for its own replicas, and is unavailable for the other
+/// keys.
 pub(crate) fn one_of_seven_cut_off() -> Res<()> {
     let nodes = Ring::processes(7).start_nodes()?;
     let keys: Vec<String> = (0..KEYS).map(|n| format!("key/{n}")).collect();

@@ -1,4 +1,5 @@
-//! From the deployments of the previous release to those of this one, by the steps of the READMEs under `deploy/`.
+//! From the deployments of the previous release to those of this one, by the steps of the READMEs under
+//! `deploy/`.
 //!
 //! These cases take minutes, so they run only under `cargo xtask mixed-versions`.
 
@@ -17,7 +18,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 const VARIABLE: &str = "WIRE_TEST_UPGRADE_PATHS";
-/// Swarm needs minutes for a rolling update, or to restore its overlay network after all machines have failed.
+/// Swarm needs minutes for a rolling update, or to restore its overlay network after all machines have
+/// failed.
 const SWARM_WITHIN: Duration = Duration::from_mins(3);
 
 /// Why these cases do not run, if so.
@@ -111,7 +113,8 @@ pub(crate) fn package() -> Res<()> {
     })
 }
 
-/// Three machines on which the previous release's `host` script has run these steps, and the folder of that script.
+/// Three machines on which the previous release's `host` script has run these steps, and the folder of that
+/// script.
 fn previous_site(steps: &[&str]) -> Res<(Site, String)> {
     let tree = binary::scratch("previous")?;
     extract_previous(&tree)?;

@@ -97,7 +97,8 @@ impl Drop for Watcher {
     }
 }
 
-/// Open watches end for exactly the users who lost the permission or the token that they use; a broken file is a finding.
+/// Open watches end for exactly the users who lost the permission or the token that they use; a broken file
+/// is a finding.
 pub(crate) fn streams_and_findings() -> Res<()> {
     let directory = binary::empty_scratch("users-streams")?;
     let file = directory.join("users.toml");

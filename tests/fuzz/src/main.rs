@@ -1,11 +1,11 @@
 //! Fuzzes the decoder that `DECODER` names. `docs/design/testing.md` has the command.
 //!
 //! Collecting coverage takes longer than most decoders take to run. So each libFuzzer input is expanded into
-//! [`INPUTS`] inputs: itself, and mutations seeded by its first bytes. If one of them reaches new code, libFuzzer
-//! keeps the input, which reproduces the same mutations.
+//! [`INPUTS`] inputs: itself, and mutations seeded by its first bytes. If one of them reaches new code,
+//! libFuzzer keeps the input, which reproduces the same mutations.
 //!
-//! Each input must stay within the decoder's allocation bound. Short inputs cannot exceed it, so some are also stretched: a part
-//! of the input is repeated, which turns one element of a list into thousands.
+//! Each input must stay within the decoder's allocation bound. Short inputs cannot exceed it, so some are
+//! also stretched: a part of the input is repeated, which turns one element of a list into thousands.
 #![no_main]
 
 use decoders::{ALL, Decoder};

@@ -1,6 +1,7 @@
 //! Clients that compete for locks with Consul's sessions, through the server's own code in `consul_keys`.
 //!
-//! Each client is a future with one call in flight. It is polled only when that call has ended, so a run stays deterministic.
+//! Each client is a future with one call in flight. It is polled only when that call has ended, so a run
+//! stays deterministic.
 
 mod checker;
 mod contender;

@@ -1,8 +1,8 @@
 //! A consumer of every change of plain keys or of collections, which keeps a copy of them.
 //!
 //! Checks:
-//! 1. The copy goes through every state in which a replica was seen, at that state's log index. So no event is missing, and
-//!    those of one key or collection are in order.
+//! 1. The copy goes through every state in which a replica was seen, at that state's log index. So no event
+//!    is missing, and those of one key or collection are in order.
 //! 2. No event is repeated, and no change is both listed and delivered.
 //! 3. Every acknowledged put has an event, even if it was overwritten before any replica was seen.
 //! 4. A position is lost only for a reason that the run has given.
@@ -244,7 +244,8 @@ impl Consumer {
         })
     }
 
-    /// Checks that it has had an event for each acknowledged put among the first operations. It must have caught up since.
+    /// Checks that it has had an event for each acknowledged put among the first operations. It must have
+    /// caught up since.
     pub(crate) fn check_acknowledged(&self, history: &History, operations: usize) -> Result<(), String> {
         let Some(since) = self.following_since.filter(|_| self.scope == Scope::Keys) else { return Ok(()) };
         let share: BTreeSet<PartitionId> = self.share().collect();

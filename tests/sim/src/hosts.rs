@@ -96,7 +96,8 @@ impl<M: Machine> Hosts<M> {
         Hosts { cluster, done: BTreeMap::new() }
     }
 
-    /// Keeps each partition in its own log, for a script that needs a leader at every host or looks into those logs.
+    /// Keeps each partition in its own log, for a script that needs a leader at every host or looks into
+    /// those logs.
     pub fn with_own_logs(mut self) -> Hosts<M> {
         self.cluster.config_mut().shares_logs = false;
         self
@@ -113,8 +114,8 @@ impl<M: Machine> Hosts<M> {
         self
     }
 
-    /// Waits until all partitions have joined their shared logs, so that no join disturbs a script. Some rings never share
-    /// logs, so the wait is limited.
+    /// Waits until all partitions have joined their shared logs, so that no join disturbs a script. Some
+    /// rings never share logs, so the wait is limited.
     pub fn settle_logs(&mut self) {
         let config = self.cluster.config_mut();
         if !config.shares_logs {

@@ -59,7 +59,8 @@ pub struct InvariantChecker {
     states: BTreeMap<State, (u64, NodeId)>,
     /// The replicas that a test has corrupted on purpose.
     pub(crate) corrupted: BTreeSet<(PartitionId, NodeId)>,
-    /// The replicas that were sent a snapshot of a corrupted one, or of such a copy. They may differ, but are not to blame.
+    /// The replicas that were sent a snapshot of a corrupted one, or of such a copy. They may differ, but are
+    /// not to blame.
     pub(crate) tainted: BTreeSet<(PartitionId, NodeId)>,
     spare: Vec<(PartitionId, ReplicaProgress)>,
 }

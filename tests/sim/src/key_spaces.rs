@@ -1,7 +1,7 @@
 //! A tenant whose collection gets quotas, and is restored and deleted while its clients use it.
 //!
-//! The other clients of the run use the collections workload. The first of those collections shares the tenant's
-//! partition, so its checker shows that they notice nothing.
+//! The other clients of the run use the collections workload. The first of those collections shares the
+//! tenant's partition, so its checker shows that they notice nothing.
 
 mod checker;
 

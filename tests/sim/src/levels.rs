@@ -1,7 +1,8 @@
 //! Checks that no leader proposes a command before its ring has reached the command's feature level, and that
 //! none proposes a step of the first commit protocol, which only stored logs may hold.
 //!
-//! A ring's level is the highest that any of its nodes has had, because a gateway may learn it before the leader does.
+//! A ring's level is the highest that any of its nodes has had, because a gateway may learn it before the
+//! leader does.
 
 use crate::invariants::{Violation, violated};
 use dht::partition::Partition;
@@ -11,7 +12,8 @@ use ring::{PartitionId, RingId};
 use std::collections::BTreeMap;
 use store::{Action, Command};
 
-/// Whether a command is one that replicas only apply. A commit without keys and id is not: gateways use it to acknowledge results.
+/// Whether a command is one that replicas only apply. A commit without keys and id is not: gateways use it to
+/// acknowledge results.
 fn is_retired(command: &Command) -> bool {
     let Command::Execute { action, .. } = command else { return false };
     if let Action::Commit { keys, op } = action {

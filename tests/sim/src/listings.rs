@@ -60,7 +60,8 @@ pub enum Listed {
     Failed,
 }
 
-/// Reads one page for a transaction as a node's server does: with a sweep, and then each partition that it has left out.
+/// Reads one page for a transaction as a node's server does: with a sweep, and then each partition that it
+/// has left out.
 #[derive(Debug)]
 pub struct Lister {
     scan: Scan,

@@ -1,12 +1,12 @@
 //! Liveness mode: a healthy core of nodes must keep serving beside faults that never heal.
 //!
-//! After the safety phase come several rounds. Each chooses a core that holds a quorum of every partition, gives
-//! the other nodes a lasting fault, and holds it under a light workload (`run::lasting`). Times are multiples of
-//! [`Settings::failover_time`], which is 5 s with the default timeouts.
+//! After the safety phase come several rounds. Each chooses a core that holds a quorum of every partition,
+//! gives the other nodes a lasting fault, and holds it under a light workload (`run::lasting`). Times are
+//! multiples of [`Settings::failover_time`], which is 5 s with the default timeouts.
 //!
 //! Checks:
-//! 1. "serving": from one failover time on, every request to a core node, or to any node that says it is ready,
-//!    succeeds within half of that time, plus five round trips of a long link.
+//! 1. "serving": from one failover time on, every request to a core node, or to any node that says it is
+//!    ready, succeeds within half of that time, plus five round trips of a long link.
 //! 2. "harm": few of those requests have to wait for a retry, and a node in a crash loop soon stops leading.
 //! 3. "status": no node reports something false for a whole failover time ([`status`]).
 //! 4. "leases": a renewed lease stays, and an abandoned one ends within a bound ([`leases`]).

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! 1. Any number of durable nodes may be down at once, and each comes back.
-//! 2. A fault that destroys synced data hits one node of a fully replicated ring, and the next one waits until
-//!    the ring is fully replicated again.
+//! 2. A fault that destroys synced data hits one node of a fully replicated ring, and the next one waits
+//!    until the ring is fully replicated again.
 //! 3. A memory-only node is killed only while it has no replica.
 //! 4. Every node is given the current addresses of all nodes as its join addresses.
 
@@ -71,7 +71,8 @@ struct Removal {
     node: NodeId,
     requests: Vec<RequestId>,
     next_try: Time,
-    /// Whether it was one of two members. Its removal then stays pending until the node that has it salvages the ring.
+    /// Whether it was one of two members. Its removal then stays pending until the node that has it salvages
+    /// the ring.
     needs_salvage: bool,
 }
 

@@ -1,7 +1,9 @@
-//! An orchestrator, such as Kubernetes or Swarm, that knows nothing about a ring except its nodes' health checks.
+//! An orchestrator, such as Kubernetes or Swarm, that knows nothing about a ring except its nodes' health
+//! checks.
 //!
 //! Invariants:
-//! 1. A rolling restart stops a node only while all nodes are ready, by the rule that the server applies to its status.
+//! 1. A rolling restart stops a node only while all nodes are ready, by the rule that the server applies to
+//!    its status.
 //! 2. A process that has not been ready within its start period is killed and started again.
 
 use crate::hosts::Hosts;
@@ -42,7 +44,8 @@ impl Orchestrator {
         Orchestrator { hosts: hosts.to_vec(), signal, start_period, filled: BTreeSet::new() }
     }
 
-    /// Runs the readiness check of a host. The server also needs a successful read, so it is never ready earlier.
+    /// Runs the readiness check of a host. The server also needs a successful read, so it is never ready
+    /// earlier.
     pub fn is_ready(&mut self, h: &mut Hosts, host: u16) -> bool {
         let status = h.status(host);
         if status.is_filled() {

@@ -183,8 +183,8 @@ impl<M> Process<M> {
 }
 
 impl<M: Machine> Process<M> {
-    /// The ring that its replicas belong to. A durable node announces a new ring only once that is synced, and
-    /// until then this is `None`.
+    /// The ring that its replicas belong to. A durable node announces a new ring only once that is synced,
+    /// and until then this is `None`.
     pub fn ring_of_replicas(&self) -> Option<RingId> {
         // A node accepts this message only from its own ring.
         self.ring.filter(|_| self.machine.accepts(self.ring, &Message::LeadershipCheck { check_id: 0 }))

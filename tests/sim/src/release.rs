@@ -2,8 +2,8 @@
 
 use messages::compat::Protocol;
 
-/// The binary that is installed on a host. Today's code imitates the previous release with its peer protocol and
-/// feature level.
+/// The binary that is installed on a host. Today's code imitates the previous release with its peer protocol
+/// and feature level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
     /// The release before this one, with the oldest peer protocol and feature level.

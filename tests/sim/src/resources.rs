@@ -7,7 +7,8 @@
 //! Checks:
 //! 1. "frame": every message fits into a frame, and carries one batch of entries at most.
 //! 2. "batch": every batch of the WAL is bounded in bytes.
-//! 3. "memory": a node's replicas stay within its limit, and it takes no new replica that brings it close to that.
+//! 3. "memory": a node's replicas stay within its limit, and it takes no new replica that brings it close to
+//!    that.
 //! 4. "undecided": a leader's undecided entries are bounded in bytes, and none repeats another.
 //! 5. "replay": a start takes about a second of CPU time.
 
@@ -48,7 +49,8 @@ const MEASURE_INTERVAL: u64 = 16;
 const WORK_MIN: Duration = Duration::from_micros(200);
 
 impl Settings {
-    /// Scales the limits down, and adds the checks and bursts of this module. Call it after the storage is set.
+    /// Scales the limits down, and adds the checks and bursts of this module. Call it after the storage is
+    /// set.
     pub fn with_resources(mut self, has_resources: bool) -> Settings {
         if !has_resources {
             return self;
@@ -137,7 +139,8 @@ impl ResourceChecker {
         Ok(())
     }
 
-    /// A batch ends with the entry that reaches its limit. The factor allows for the node's estimate of sizes.
+    /// A batch ends with the entry that reaches its limit. The factor allows for the node's estimate of
+    /// sizes.
     fn check_entries(&self, node: NodeId, message: &Message) -> Result<(), Violation> {
         if let Message::Log { message, .. } = message
             && let PaxosBody::Accept { entries, .. } | PaxosBody::Decided { entries, .. } = &message.body
@@ -164,8 +167,8 @@ impl ResourceChecker {
         }
     }
 
-    /// Checks a batch that a node writes. Small entries have a second share, and the last message may exceed the
-    /// limit. Checkpoints may add twice as much, and a frame.
+    /// Checks a batch that a node writes. Small entries have a second share, and the last message may exceed
+    /// the limit. Checkpoints may add twice as much, and a frame.
     pub fn check_batch(&self, node: NodeId, batch: &WriteBatch) -> Result<(), Violation> {
         let (mut log_bytes, mut checkpoint_bytes) = (0, 0);
         for record in &batch.records {
@@ -242,7 +245,8 @@ impl ResourceChecker {
         Ok(())
     }
 
-    /// Checks the entries that this leader has created. Those that it took over were bounded by their creators.
+    /// Checks the entries that this leader has created. Those that it took over were bounded by their
+    /// creators.
     fn check_undecided(&self, node: NodeId, p: &Partition) -> Result<(), Violation> {
         let (mut operations, mut bytes) = (BTreeSet::new(), 0);
         for (index, entry) in p.log.undecided().filter(|(_, e)| e.created_by == p.log.promised()) {

@@ -1,5 +1,5 @@
-//! One run: bootstrap, a safety phase with clients and faults, optionally bursts of overload and rounds of lasting
-//! faults, the checks of the healed ring, and the history checks.
+//! One run: bootstrap, a safety phase with clients and faults, optionally bursts of overload and rounds of
+//! lasting faults, the checks of the healed ring, and the history checks.
 //!
 //! Invariants:
 //! 1. The settings alone determine the run.
@@ -258,7 +258,8 @@ impl<M: Machine> Run<M> {
                     limit
                 };
                 if !self.is_in_time(load_time, Run::is_load_over)? {
-                    // Faults can make each reply take half a minute. Let the pending requests finish without them.
+                    // Faults can make each reply take half a minute. Let the pending requests finish without
+                    // them.
                     self.is_loading = false;
                     self.nemesis.suspend(&mut self.cluster, limit)?;
                     self.operate(Operator::heal)?;
@@ -334,7 +335,8 @@ impl<M: Machine> Run<M> {
         })
     }
 
-    /// Waits a while for the partitions to share one log, if they can. A short load would end before any joint entry.
+    /// Waits a while for the partitions to share one log, if they can. A short load would end before any
+    /// joint entry.
     fn await_joint_entries(&mut self) -> Result<(), Violation> {
         let (settings, config) = (&self.settings, &self.settings.config);
         let has_commits = matches!(

@@ -47,7 +47,8 @@ pub enum Scenario {
     Salvage,
     /// A ring of a given size under transactions.
     Transactions,
-    /// Varied transactions whose commits are repeated late, also after an upgrade, a restore or a forced recovery.
+    /// Varied transactions whose commits are repeated late, also after an upgrade, a restore or a forced
+    /// recovery.
     Commits,
     /// A ring of a given size whose clients use collections.
     Collections,
@@ -55,11 +56,14 @@ pub enum Scenario {
     ConsulLocks,
     /// Like `Collections`, beside a collection that gets quotas, and is restored and deleted.
     KeySpaces,
-    /// A ring of up to `nodes` that grows and shrinks by starts and signals alone, while clients use keys, transactions and collections.
+    /// A ring of up to `nodes` that grows and shrinks by starts and signals alone, while clients use keys,
+    /// transactions and collections.
     Autoscaler,
-    /// A ring of a given size that is followed by chains of backups, while clients change every kind of entry.
+    /// A ring of a given size that is followed by chains of backups, while clients change every kind of
+    /// entry.
     Deltas,
-    /// A ring of a given size under transactions that list and count plain keys, beside writers, snapshots and backups.
+    /// A ring of a given size under transactions that list and count plain keys, beside writers, snapshots
+    /// and backups.
     Listings,
 }
 

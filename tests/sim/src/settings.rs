@@ -90,11 +90,13 @@ pub struct Settings {
     pub adds_consumers: bool,
     /// Whether the nodes are full at times, or a collection is at its quota.
     pub reaches_limits: bool,
-    /// After how many votes in shared logs one of their partitions is released, if that is not left to the nodes.
+    /// After how many votes in shared logs one of their partitions is released, if that is not left to the
+    /// nodes.
     pub release_interval: Option<u64>,
     /// Whether some processes refuse shared logs, so that restarts and replacements switch them off and on.
     pub toggles_sharing: bool,
-    /// How long a node waits for further inputs after an operation, so that several are handled in one iteration of its loop.
+    /// How long a node waits for further inputs after an operation, so that several are handled in one
+    /// iteration of its loop.
     pub batch_window: Option<Duration>,
     /// The mutation that all nodes run with, if any.
     pub mutation: Option<&'static mutation::Mutation>,
@@ -235,8 +237,8 @@ impl Settings {
         self
     }
 
-    /// Adds heavy message loss and duplication, frequent faults, and short failure detection timeouts, so that
-    /// nodes are soon declared dead and replaced.
+    /// Adds heavy message loss and duplication, frequent faults, and short failure detection timeouts, so
+    /// that nodes are soon declared dead and replaced.
     pub fn with_harshness(mut self, is_harsh: bool) -> Settings {
         self.is_harsh = is_harsh;
         if is_harsh {
@@ -267,8 +269,8 @@ impl Settings {
         time * self.swarm.as_ref().map_or(1000, |s| s.timeout_scale_per_mille) / 1000
     }
 
-    /// The time within which a healthy quorum must serve: 5 s with the default timeouts, and as much longer as the
-    /// run's timeouts are on its slowest clock.
+    /// The time within which a healthy quorum must serve: 5 s with the default timeouts, and as much longer
+    /// as the run's timeouts are on its slowest clock.
     pub fn failover_time(&self) -> Duration {
         let timeouts = |c: &Config| {
             [
@@ -287,7 +289,8 @@ impl Settings {
         FAILOVER_TIME * u32::try_from(per_mille).unwrap_or(u32::MAX) / 1000
     }
 
-    /// The longest jump of a clock that can shorten a lease. A node detects a jump only if it skips one of its timers.
+    /// The longest jump of a clock that can shorten a lease. A node detects a jump only if it skips one of
+    /// its timers.
     pub fn undetected_clock_jump(&self) -> Duration {
         self.config.ping_interval * 2 + Duration::from_millis(300)
     }

@@ -3,8 +3,8 @@
 //! Checks:
 //! 1. "one table per index": the members of a shared log have equal tables at equal indexes.
 //! 2. "one log per index": no partition's own log decides an index that a shared log has handed out.
-//! 3. "whole entries": a replica that was in step with its shared log stays so. It never has a part of an entry
-//!    without the others, and its node never skips entries whose effects it lacks.
+//! 3. "whole entries": a replica that was in step with its shared log stays so. It never has a part of an
+//!    entry without the others, and its node never skips entries whose effects it lacks.
 //! 4. "adoption": a leader proposes to adopt a partition only when all members have decided its `Join`.
 //! 5. "feature level": nothing is shared in a ring below the level for it.
 //!
@@ -108,7 +108,8 @@ impl SharedLogChecker {
             self.joins.insert((node, p.id, members));
             let decided =
                 core.shared_logs().find(|shared| shared.id == id).map_or(0, |s| s.table.row(p.id).index);
-            // A partition can be released, join again and be released again, while a member only learns of the releases.
+            // A partition can be released, join again and be released again, while a member only learns of
+            // the releases.
             if chosen >= decided {
                 in_step.insert(p.id);
             } else if in_step.remove(&p.id)
@@ -172,8 +173,8 @@ impl SharedLogChecker {
         Ok(())
     }
 
-    /// A report that follows every `interval`-th vote in a shared log, and has its leader release a partition. Any
-    /// member may send one at any time.
+    /// A report that follows every `interval`-th vote in a shared log, and has its leader release a
+    /// partition. Any member may send one at any time.
     pub fn release_request(&mut self, message: &Message, interval: u64, partitions: u32) -> Option<Message> {
         let Message::Log { partition: log, message } = message else { return None };
         if !log.is_shared_log() || !matches!(message.body, PaxosBody::Accepted { .. }) {

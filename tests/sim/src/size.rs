@@ -47,8 +47,8 @@ fn collect_stored(all: &mut Vec<(usize, usize)>, value: Option<ValueRef<'_>>) {
     Allocations(all).try_extend(value.map_or(&[], ValueRef::as_bytes)).expect("collecting cannot fail");
 }
 
-/// The bytes of the keys and values in these replicas: in records, the current items of collections, locks, cached
-/// results and, `with_log`, the retained log. What they share counts once.
+/// The bytes of the keys and values in these replicas: in records, the current items of collections, locks,
+/// cached results and, `with_log`, the retained log. What they share counts once.
 pub fn memory_bytes<'a>(partitions: impl Iterator<Item = &'a Partition>, with_log: bool) -> usize {
     let mut all = Vec::new();
     for p in partitions {

@@ -1,13 +1,15 @@
 //! Checks each stale answer against what clients had seen before its stated age.
 //!
-//! The checker sees only requests and replies. A stale read's *bound* is the time of its request minus its age.
+//! The checker sees only requests and replies. A stale read's *bound* is the time of its request minus its
+//! age.
 //!
 //! Checks:
 //! 1. No client had seen a later version of the key, or a later revision of the collection, before the bound.
 //! 2. "Not found": if a client had seen the key before the bound, some request may have deleted that version.
 //! 3. A version has the same value as in other replies, and the age is within the caller's limit.
 //!
-//! An age is measured on one node's clock, so the bound allows for drift, and for the time during which a clock was frozen.
+//! An age is measured on one node's clock, so the bound allows for drift, and for the time during which a
+//! clock was frozen.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "few requests and replies concern keys")]
 

@@ -4,8 +4,8 @@
 //! first. These checks fail at the step that breaks the rule.
 //!
 //! Checks:
-//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted`, `Synced`, final `SnapshotAck` or report of a `Join` has only
-//!    synced state.
+//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted`, `Synced`, final `SnapshotAck` or report of a `Join`
+//!    has only synced state.
 //! 2. "synced quorum": a replica decides an entry only when a quorum of the members has synced it.
 //! 3. "restart": a restarted node has every promise, entry and node fact that it had synced, or had restored
 //!    at its previous start. Volumes that were tampered with are exempt.
@@ -78,7 +78,8 @@ impl SyncChecker {
         self.nodes.entry(node).or_default().has_lost_files = true;
     }
 
-    /// Notes that a test has stored another feature level in a stopped node's directory. The node must not fall below that one.
+    /// Notes that a test has stored another feature level in a stopped node's directory. The node must not
+    /// fall below that one.
     pub fn on_level_stored(&mut self, node: NodeId, level: Level) {
         if let Some(record) = self.nodes.get_mut(&node).and_then(|synced| synced.record.as_mut()) {
             record.feature_level = level;
@@ -178,7 +179,8 @@ impl SyncChecker {
         Ok(())
     }
 
-    /// Completes [`SyncChecker::on_restored`] with the shared logs' tables, and the parts for which those have voted.
+    /// Completes [`SyncChecker::on_restored`] with the shared logs' tables, and the parts for which those
+    /// have voted.
     pub fn on_tables_restored<'a>(&mut self, node: NodeId, shared_logs: impl Iterator<Item = &'a Partition>) {
         let synced = self.nodes.entry(node).or_default();
         for shared in shared_logs {

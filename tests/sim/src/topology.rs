@@ -19,8 +19,8 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Draws the topology of a run. In half of the runs, it also lowers the thresholds of load balancing so far that the
-    /// little data and traffic of a simulation move replicas and leaders.
+    /// Draws the topology of a run. In half of the runs, it also lowers the thresholds of load balancing so
+    /// far that the little data and traffic of a simulation move replicas and leaders.
     pub fn draw(seed: u64, config: &mut Config) -> Topology {
         let mut d = SimRng::new(seed, RngStream::Topology);
         let zones = match d.below(4) {

@@ -1,7 +1,7 @@
 //! Counts the bytes that messages would take on a real network.
 //!
-//! Assumes: what a node sends to a peer at one instant shares a packet, and TCP acknowledges each packet with another. That
-//! holds for the small and infrequent messages of an idle ring.
+//! Assumes: what a node sends to a peer at one instant shares a packet, and TCP acknowledges each packet with
+//! another. That holds for the small and infrequent messages of an idle ring.
 
 use crate::names;
 use crate::size::encoded_bytes;
@@ -10,7 +10,8 @@ use ring::Time;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// The Ethernet, IP and TCP headers of a packet and of its acknowledgement, and a frame's length, ring id and checksum.
+/// The Ethernet, IP and TCP headers of a packet and of its acknowledgement, and a frame's length, ring id and
+/// checksum.
 const PACKET_OVERHEAD_BYTES: usize = 2 * 66 + 16;
 /// The length and the kind of a message in a frame.
 const MESSAGE_OVERHEAD_BYTES: usize = 5;

@@ -1,4 +1,5 @@
-//! The latency of a lone call in two builds. Each build's own `kvnode bench` calls its own ring, so both clients count too.
+//! The latency of a lone call in two builds. Each build's own `kvnode bench` calls its own ring, so both
+//! clients count too.
 
 use benches::metrics::settled;
 use benches::report::{median, rounded};

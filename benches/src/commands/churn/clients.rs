@@ -1,7 +1,7 @@
 //! Runs the rounds of each workload at a fixed rate, and counts their results.
 //!
-//! A round gets a node and its own number, and returns how many calls it has made. It uses new names where it can. A failed round leaves
-//! at most a key behind.
+//! A round gets a node and its own number, and returns how many calls it has made. It uses new names where it
+//! can. A failed round leaves at most a key behind.
 
 use super::gateway::{Gateway, Step, WrongResult};
 use super::{etcd, native, others};
@@ -20,7 +20,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Round = fn(Gateway, u32) -> Pin<Box<dyn Future<Output = Step<u32>> + Send>>;
 
-/// The name of each workload, and the milliseconds between its rounds. They differ, so that the rounds overlap in ever new ways.
+/// The name of each workload, and the milliseconds between its rounds. They differ, so that the rounds
+/// overlap in ever new ways.
 const WORKLOADS: [(&str, u64, Round); 11] = [
     ("etcd queue", 1000, |at, n| Box::pin(etcd::queue(at, n))),
     ("etcd locks and leases", 1900, |at, n| Box::pin(etcd::locks(at, n))),
@@ -103,7 +104,8 @@ impl Clients {
             .for_each(|n| n.store(0, Relaxed));
     }
 
-    /// Prints the rounds since the reset, and returns wrong results and the workloads that fail too often to prove anything.
+    /// Prints the rounds since the reset, and returns wrong results and the workloads that fail too often to
+    /// prove anything.
     pub(super) fn judge(&self) -> Vec<String> {
         println!("\n| rounds in the second half | done | failed |\n|---|--:|--:|");
         let mut faults = Vec::new();

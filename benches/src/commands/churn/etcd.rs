@@ -62,7 +62,8 @@ async fn lock_and_unlock(at: &Gateway) -> Step<i64> {
     Ok(lease)
 }
 
-/// Watches new ranges until each has had an event. One watcher is cancelled, and the others end with their stream or connection.
+/// Watches new ranges until each has had an event. One watcher is cancelled, and the others end with their
+/// stream or connection.
 pub(super) async fn watchers(at: Gateway, round: u32) -> Step<u32> {
     let (sender, requests) = mpsc::unbounded_channel();
     let send = |request| sender.send(WatchRequest { request_union: Some(request) });

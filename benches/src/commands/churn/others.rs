@@ -19,7 +19,8 @@ async fn call(at: &Gateway, method: &str, path: &str, body: &str) -> Step<Respon
     Ok(response)
 }
 
-/// Acquires a key and changes it under a blocking query. The key is deleted when its session is destroyed or expires.
+/// Acquires a key and changes it under a blocking query. The key is deleted when its session is destroyed or
+/// expires.
 pub(super) async fn consul_session(at: Gateway, round: u32) -> Step<u32> {
     let created = call(&at, "PUT", "/v1/session/create", r#"{"TTL": "10s", "Behavior": "delete"}"#).await?;
     let session = created.body.split('"').nth(3).ok_or("the session has no id")?;

@@ -1,7 +1,8 @@
 //! Three nodes that run under callgrind, and whose clocks stand still.
 //!
-//! Callgrind slows a node down so much that its timers would do much of the work, and more on a busy machine. Under valgrind, reading
-//! a clock is a system call, so strace can replace the result. The program needs no support for this, and may be linked statically.
+//! Callgrind slows a node down so much that its timers would do much of the work, and more on a busy machine.
+//! Under valgrind, reading a clock is a system call, so strace can replace the result. The program needs no
+//! support for this, and may be linked statically.
 
 use benches::costs::Cost;
 use benches::metrics::{Metrics, wait_settled};
@@ -20,8 +21,8 @@ use std::{fs, io, thread};
 pub(super) const TIMEOUT: Duration = Duration::from_mins(5);
 /// A ring has settled if no leader changes for this long.
 const QUIET_TIME: Duration = Duration::from_secs(3);
-/// Valgrind unmaps the vDSO, but `prctl` still reports its address, and rustix would crash there. If strace makes that call fail at
-/// the start, rustix reads `/proc/self/auxv`, which valgrind corrects.
+/// Valgrind unmaps the vDSO, but `prctl` still reports its address, and rustix would crash there. If strace
+/// makes that call fail at the start, rustix reads `/proc/self/auxv`, which valgrind corrects.
 const STARTER: [&str; 5] = [
     "--daemonize",
     "--interruptible=anywhere",
@@ -101,7 +102,8 @@ impl CountedRing {
     /// Switches callgrind on. Until then the nodes run several times faster.
     pub(super) fn start_counting(&mut self) -> Res<()> {
         for node in self.ring.nodes() {
-            // vgdb cannot interrupt a process that strace traces, so requests keep the node running until it sees the command.
+            // vgdb cannot interrupt a process that strace traces, so requests keep the node running until it
+            // sees the command.
             let mut vgdb = Command::new("vgdb");
             vgdb.args([pipes_flag(&self.profiles), format!("--pid={}", node.pid())]);
             let mut vgdb = Daemon::start("vgdb", vgdb.args(["--max-invoke-ms=0", "instrumentation", "on"]))?;
@@ -188,7 +190,8 @@ fn check_settled(ring: &Ring) -> Res<()> {
     ensure(after == before && is_final, || format!("the nodes lead {after:?} partitions"))
 }
 
-/// Makes all clocks of these processes show the present monotonic time from now on, and disarms their event loops' alarms.
+/// Makes all clocks of these processes show the present monotonic time from now on, and disarms their event
+/// loops' alarms.
 fn stop_clocks(pids: &[u32]) -> Res<Daemon> {
     // Otherwise a process could read a later time before strace has attached.
     signal("STOP", pids)?;

@@ -1,7 +1,8 @@
 //! A relay that passes the frames of a group of calls to a node in one write.
 //!
-//! The gRPC client writes the headers of a group first, and then its messages. A call costs more if the node reads its headers
-//! before its message has arrived, so without the relay the counts would depend on that race.
+//! The gRPC client writes the headers of a group first, and then its messages. A call costs more if the node
+//! reads its headers before its message has arrived, so without the relay the counts would depend on that
+//! race.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

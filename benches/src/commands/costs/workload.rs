@@ -1,7 +1,8 @@
 //! The calls whose costs are counted.
 //!
-//! Every call goes to each node in turn, so exactly a third of the operations arrive at their leader, wherever that is. Calls are sent
-//! in groups, as on a busy node. The number of wakeups, which the scheduler decides, is then a small part of the cost.
+//! Every call goes to each node in turn, so exactly a third of the operations arrive at their leader,
+//! wherever that is. Calls are sent in groups, as on a busy node. The number of wakeups, which the scheduler
+//! decides, is then a small part of the cost.
 
 use crate::commands::transactions::bank::{BankApi, Teller};
 use benches::closed_loop::{BATCH, batch, read, write, write_of};
@@ -14,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-/// The keys in the ring. Writing them fills the change logs, which a stopped clock lets a node trim only once.
+/// The keys in the ring. Writing them fills the change logs, which a stopped clock lets a node trim only
+/// once.
 const KEYS: u32 = 20_000;
 /// The transfers through each node. No two of them share an account.
 const TRANSFERS: u32 = 256;
@@ -31,7 +33,8 @@ pub(super) enum CountedOperation {
     Transfer,
 }
 
-/// Creates the accounts, and opens the client sessions of the transfers. A transaction needs a running clock to wait for those.
+/// Creates the accounts, and opens the client sessions of the transfers. A transaction needs a running clock
+/// to wait for those.
 pub(super) async fn open_bank(nodes: &[Channel]) -> Res<()> {
     teller(nodes[0].clone()).write_all(2 * TRANSFERS, 100, 0).await.map_err(|status| status.to_string())?;
     CountedOperation::Transfer.run(nodes).await.map(drop)

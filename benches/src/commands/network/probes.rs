@@ -1,4 +1,5 @@
-//! Small calls at the first two servers. They start at a fixed rate, so a stall counts for as long as it lasts.
+//! Small calls at the first two servers. They start at a fixed rate, so a stall counts for as long as it
+//! lasts.
 
 use super::cluster::Cluster;
 use benches::VALUE_BYTES;

@@ -1,7 +1,8 @@
 //! The containers of a ring or of an etcd cluster.
 //!
-//! Both run kvnode's image, into which etcd's program is mounted. Both run on one thread, as they should with less than a core.
-//! The engine stops a container for the rest of each tenth of a second, so both wait five seconds before they give up on a member.
+//! Both run kvnode's image, into which etcd's program is mounted. Both run on one thread, as they should with
+//! less than a core. The engine stops a container for the rest of each tenth of a second, so both wait five
+//! seconds before they give up on a member.
 
 use benches::installed_etcd::InstalledEtcd;
 use benches::metrics::wait_settled;

@@ -1,6 +1,7 @@
 //! Clients that call a cluster until they are stopped.
 //!
-//! A transfer reads two accounts and then commits both, and is repeated after a conflict. An account without a key is empty.
+//! A transfer reads two accounts and then commits both, and is repeated after a conflict. An account without
+//! a key is empty.
 
 use super::cluster::{Cluster, System};
 use benches::closed_loop::{BATCH, LoadResult, Servers, batch, write_of};
@@ -114,7 +115,8 @@ fn draw_accounts(random: &mut Keys) -> [String; 2] {
     [from, (from + 1 + random.below(ACCOUNTS - 1)) % ACCOUNTS].map(|number| format!("account-{number:06}"))
 }
 
-/// Writes all keys through each node of a ring. A node's first write to a partition opens a session, which it then keeps.
+/// Writes all keys through each node of a ring. A node's first write to a partition opens a session, which it
+/// then keeps.
 pub(super) async fn open_sessions(cluster: &Cluster) -> Res<()> {
     let (servers, mut writers) =
         (Servers::connect(cluster.addrs(), cluster.size.into(), None).await?, JoinSet::new());
@@ -150,7 +152,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Starts the clients, with one connection to each server. etcd's followers thereby relieve its leader of most connections.
+    /// Starts the clients, with one connection to each server. etcd's followers thereby relieve its leader of
+    /// most connections.
     pub(super) async fn start(
         cluster: &Cluster,
         work: ScaleWorkload,

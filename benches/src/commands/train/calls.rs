@@ -224,7 +224,8 @@ impl TrainingClient {
         Ok(())
     }
 
-    /// Sends an HTTP request, whose response must contain `expected`. A connection that fails is not used again.
+    /// Sends an HTTP request, whose response must contain `expected`. A connection that fails is not used
+    /// again.
     async fn request(&mut self, target: &str, body: &str, expected: &str) -> Step<()> {
         let mut connection = match self.http.take() {
             Some(connection) => connection,

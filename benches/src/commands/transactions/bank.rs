@@ -1,6 +1,7 @@
 //! The calls of a bank's client, through the gRPC stubs of either system.
 //!
-//! A client of etcd reads in one call, and commits if the revisions are unchanged, as etcd's STM does. No client pauses before a retry.
+//! A client of etcd reads in one call, and commits if the revisions are unchanged, as etcd's STM does. No
+//! client pauses before a retry.
 
 use super::points::Points;
 use proto::etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};

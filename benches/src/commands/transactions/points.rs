@@ -31,7 +31,8 @@ impl Points {
         Ok(point)
     }
 
-    /// Commits with the point that the request has, with that of a decider, or with that of its log. A conflict is `ABORTED`.
+    /// Commits with the point that the request has, with that of a decider, or with that of its log. A
+    /// conflict is `ABORTED`.
     pub(super) async fn commit(
         &self,
         channel: &Channel,

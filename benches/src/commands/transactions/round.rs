@@ -1,9 +1,11 @@
 //! One round of a workload on one system.
 //!
 //! Invariants:
-//! 1. Every read of all accounts has the right total. After the round each balance matches the acknowledged commits, unless the workload overwrites it.
+//! 1. Every read of all accounts has the right total. After the round each balance matches the acknowledged
+//!    commits, unless the workload overwrites it.
 //! 2. A call that fails for another reason than a conflict fails the round.
-//! 3. Rates count only the time in which all clients run. Latencies include retries, and the calls that end after that time.
+//! 3. Rates count only the time in which all clients run. Latencies include retries, and the calls that end
+//!    after that time.
 
 use super::BankWorkload;
 use super::bank::{Accounts, BankApi, Posting, Teller};
@@ -133,7 +135,8 @@ fn check_total(balances: &[i64], accounts: u32) -> Res<()> {
     ensure(total == i64::from(accounts) * BALANCE, || format!("{accounts} accounts have the total {total}"))
 }
 
-/// Lets `time` pass, with the workload's transactions over all accounts. Returns how many milliseconds each took, and the most attempts.
+/// Lets `time` pass, with the workload's transactions over all accounts. Returns how many milliseconds each
+/// took, and the most attempts.
 async fn run_bulk(
     teller: &Teller,
     work: BankWorkload,

@@ -268,7 +268,8 @@ impl Clusters {
         Ok(watchers)
     }
 
-    /// Makes one call. Returns how many items its response has shown. Clients without routing ask each server in turn.
+    /// Makes one call. Returns how many items its response has shown. Clients without routing ask each server
+    /// in turn.
     async fn call(&mut self, via: Interface, call: &Call, run: u32) -> Res<usize> {
         let mut key = call.key(run);
         if call.operation == Operation::WatchWhole {

@@ -1,4 +1,5 @@
-//! The operations through the native API's JSON, through JSON-RPC, and through Consul's API, which both Consul and kvnode answer.
+//! The operations through the native API's JSON, through JSON-RPC, and through Consul's API, which both
+//! Consul and kvnode answer.
 
 use super::rows::{self, CHANGED, Call, HAS_NAME, MARK, Operation, service, small_value};
 use base64::Engine;

@@ -1,4 +1,5 @@
-//! The operations through other programs: the two command lines, and the drivers of the Python and Go clients.
+//! The operations through other programs: the two command lines, and the drivers of the Python and Go
+//! clients.
 
 use super::leases::LEASE_MARK;
 use super::rows::{self, CHANGED, COLLECTION, Call, HAS_NAME, Interface, MARK, Operation};
@@ -117,7 +118,8 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
     Ok(mark.map_or(items, |mark| printed.matches(mark).count()))
 }
 
-/// The driver of a client. It reads an operation, a key and N from each line, and prints how many items it has handled.
+/// The driver of a client. It reads an operation, a key and N from each line, and prints how many items it
+/// has handled.
 pub(super) struct Driver(driver::Driver);
 
 impl Driver {

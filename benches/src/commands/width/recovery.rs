@@ -1,7 +1,8 @@
 //! Backups, restarts and restores, on servers of their own.
 //!
-//! A restart and a restore replace the processes. So these figures include the servers' idle use, and have the precision of the
-//! kernel's ticks. They also include the commands, because `etcdctl` restores without a server.
+//! A restart and a restore replace the processes. So these figures include the servers' idle use, and have
+//! the precision of the kernel's ticks. They also include the commands, because `etcdctl` restores without a
+//! server.
 
 use super::meter::{Profiler, Round};
 use super::rows::{Interface, Operation};

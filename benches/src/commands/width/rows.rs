@@ -10,14 +10,16 @@ use harness::poll::ensure;
 
 /// The collection that a node serves through etcd's API.
 pub(super) const COLLECTION: &str = "etcd";
-/// The prefix of the keys that are loaded at the start, and their number. Consul's API and the memory-only rings get fewer.
+/// The prefix of the keys that are loaded at the start, and their number. Consul's API and the memory-only
+/// rings get fewer.
 pub(super) const LOADED: &str = "k/";
 pub(super) const KEYS: usize = 100_000;
 pub(super) const CONSUL_KEYS: usize = 1000;
 pub(super) const RING_KEYS: usize = 1000;
 /// The prefix of the loaded keys that have an index.
 pub(super) const INDEXED: &str = "k/000";
-/// Each value and each record of a document has this text once, so that a response can be checked in any format.
+/// Each value and each record of a document has this text once, so that a response can be checked in any
+/// format.
 pub(super) const MARK: &str = "user";
 /// The prefix of the key whose changes all watchers get.
 pub(super) const WATCHED: &str = "watched/";
@@ -156,10 +158,12 @@ pub(super) enum Operation {
     ExportCollections,
     /// etcd answers `Range` instead, because it has no `RangeStream` before 3.7.
     RangeStream,
-    /// A transaction that reads a range, and writes [`SUMMARY`]. etcd's commit compares the range's revisions.
+    /// A transaction that reads a range, and writes [`SUMMARY`]. etcd's commit compares the range's
+    /// revisions.
     ListAndWrite,
     CountAndWrite,
-    /// A transaction that adds to N counters. etcd reads them, and commits with comparisons. etcdctl only writes them.
+    /// A transaction that adds to N counters. etcd reads them, and commits with comparisons. etcdctl only
+    /// writes them.
     Increment,
     /// A watch of whole transactions that resumes N changes ago. It gets its position instead of a key.
     WatchWhole,
@@ -226,8 +230,9 @@ const NATIVE: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, Json];
 const LIBRARIES: &[Interface] = &[Rust, Collection, Python, Go];
 const CONSUL: &[Interface] = &[ConsulApi];
 
-/// Imported keys and listed leases stay, so they come late. The keys of [`Stage::Recovery`] stay too, so its small inputs come first.
-/// A large value takes its partition out of the shared log for a minute, so such new rows come last.
+/// Imported keys and listed leases stay, so they come late. The keys of [`Stage::Recovery`] stay too, so its
+/// small inputs come first. A large value takes its partition out of the shared log for a minute, so such new
+/// rows come last.
 pub(super) const ROWS: &[Row] = &[
     row("get N records", Operation::Get, &[(2, 90), (20_000, 3)], ALL),
     row("get N records", Operation::Get, &[(2, 90), (10_000, 6)], CONSUL),

@@ -50,7 +50,8 @@ pub(super) fn run(path: &Path, choice: &BackupChoice, format: Format) -> Result<
     Ok(output)
 }
 
-/// Adds the times that chains can restore. Scripts read each line of a pipe as a full backup, so the ranges are notes there.
+/// Adds the times that chains can restore. Scripts read each line of a pipe as a full backup, so the ranges
+/// are notes there.
 fn add_ranges(
     output: &mut Output,
     points: &Points,

@@ -20,7 +20,8 @@ use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// The names of a backup in a directory after their [`name_prefix`], with 0 for any digit. The second is for further backups of the same second, and sorts later.
+/// The names of a backup in a directory after their [`name_prefix`], with 0 for any digit. The second is for
+/// further backups of the same second, and sorts later.
 const NAME_PATTERNS: [&str; 2] = ["00000000T000000Z.backup", "00000000T000000Z_000.backup"];
 const ENCRYPTED_SUFFIX: &str = ".age";
 const BACKUPS_PER_SECOND_MAX: u32 = 999;
@@ -56,7 +57,8 @@ pub(super) fn write_error(name: &str, error: &io::Error) -> Diagnostic {
     )
 }
 
-/// What precedes the time in a file's name. Two collections can share it, so only the header tells their files apart.
+/// What precedes the time in a file's name. Two collections can share it, so only the header tells their
+/// files apart.
 fn name_prefix(collection: Option<&str>) -> String {
     let Some(name) = collection else { return "kvnode-".to_owned() };
     let portable = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '.') { c } else { '_' };

@@ -24,7 +24,8 @@ pub(super) struct Pruned {
     pub(super) foreign: Vec<String>,
 }
 
-/// Whether a backup has any key or lease. `None` if it is partial, or of another ring or collection than `saved`.
+/// Whether a backup has any key or lease. `None` if it is partial, or of another ring or collection than
+/// `saved`.
 fn has_data(path: &Path, saved: &Header, keys: &BackupKeys) -> Result<Option<bool>, FileError> {
     // Opening a pipe would block.
     let metadata = fs::metadata(path)?;

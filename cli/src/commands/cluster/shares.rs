@@ -27,7 +27,8 @@ pub(super) fn has_left(m: &v1::Member) -> bool {
     m.state() == v1::member::State::Left
 }
 
-/// A row for each node in the order of their positions, and then for each holder of replicas that is no longer a member.
+/// A row for each node in the order of their positions, and then for each holder of replicas that is no
+/// longer a member.
 pub(super) fn share_rows(members: &[v1::Member], ring: &v1::RingResponse) -> Vec<Vec<String>> {
     let held = partitions_held(ring);
     let share = |id: &str| {

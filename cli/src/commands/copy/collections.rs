@@ -87,7 +87,8 @@ impl CollectionLedger {
             }
             Some(t) if is_equal(&t) => KeyState::Skipped(expected),
             Some(_) if !overwrites && written_revision != Some(expected) => KeyState::Differs,
-            // A leased key may have expired at the destination while its holder was still renewing it at the source.
+            // A leased key may have expired at the destination while its holder was still renewing it at the
+            // source.
             None if !overwrites && state.is_some() && item.lease == 0 => KeyState::Differs,
             Some(_) | None => return Some(Write { item, is_delete: false, expected, ttl: None }),
         };
@@ -144,7 +145,8 @@ impl CollectionCopier {
         }
     }
 
-    /// Makes one pass over every collection that may have changed. Returns whether there was nothing to write.
+    /// Makes one pass over every collection that may have changed. Returns whether there was nothing to
+    /// write.
     pub(super) async fn sync(&mut self) -> Result<bool, Diagnostic> {
         let listed: BTreeMap<String, CollectionSummary> =
             self.list().await?.into_iter().map(|s| (s.name.clone(), s)).collect();

@@ -89,7 +89,8 @@ impl EtcdFlags {
         let began = Instant::now();
         let source = self.connect(from, target).await?;
         let ring = rings::connect(to, target).await?;
-        // This call makes sure that the destination is not etcd. The copy itself does not need the permission for it.
+        // This call makes sure that the destination is not etcd. The copy itself does not need the permission
+        // for it.
         match rings::ring_of(&ring, "to").await {
             Err(e) if e.code != errors::PERMISSION_DENIED => return Err(e),
             Ok(_) | Err(_) => {}

@@ -72,7 +72,8 @@ async fn absent(ring: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> {
     Ok(absent)
 }
 
-/// The key to which a record belongs. Consul keeps a key's flags and lock in records that continue its name after a NUL.
+/// The key to which a record belongs. Consul keeps a key's flags and lock in records that continue its name
+/// after a NUL.
 fn owner(record: &[u8]) -> &[u8] {
     record.split(|byte| *byte == 0).next().unwrap_or(record)
 }

@@ -85,7 +85,8 @@ impl KeyCopier {
                 // The key has been written again since the scan. The next pass finds it with its TTL.
                 Some(_) if work.listed_version == 0 => outcomes.push((work, KeyOutcome::Unchanged)),
                 Some(mut entry) => {
-                    // A newer version than the listed one may have another TTL, so the next pass has to copy it again.
+                    // A newer version than the listed one may have another TTL, so the next pass has to copy
+                    // it again.
                     entry.version = entry.version.min(work.listed_version);
                     writes.push((work, entry));
                 }

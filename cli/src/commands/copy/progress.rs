@@ -5,7 +5,8 @@ use std::fmt::Write;
 
 const TEMPLATE: &str = "[{bar:30}] {percent:>3} %  {pos} of {len} {msg}, {rate}/s, {eta} left";
 
-/// The bar for one pass over `keys` keys. It is drawn only if stderr is a terminal, and is erased when dropped.
+/// The bar for one pass over `keys` keys. It is drawn only if stderr is a terminal, and is erased when
+/// dropped.
 pub(super) fn bar(keys: usize, is_first_pass: bool) -> ProgressBar {
     counter(u64::try_from(keys).unwrap_or(u64::MAX), if is_first_pass { "keys" } else { "changed keys" })
 }

@@ -13,7 +13,8 @@ pub(super) fn of(summary: &CollectionSummary) -> CollectionQuota {
     CollectionQuota { bytes: summary.quota_bytes, keys: summary.quota_keys }
 }
 
-/// Gives a collection its quotas. Returns whether the destination has them, and not another one that was kept.
+/// Gives a collection its quotas. Returns whether the destination has them, and not another one that was
+/// kept.
 async fn copy_one(to: &Client, name: &str, quota: CollectionQuota, overwrites: bool) -> Result<bool, Error> {
     let present = match to.describe_collection(name).await {
         Err(Error::NotFound(_)) => CollectionQuota::NONE,

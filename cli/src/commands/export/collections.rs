@@ -16,7 +16,8 @@ use futures_util::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The limits on the first pages that are read at once. Their number grows or shrinks with the size of the last ones.
+/// The limits on the first pages that are read at once. Their number grows or shrinks with the size of the
+/// last ones.
 const BATCH_COLLECTIONS_MAX: usize = 128;
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_GROWTH: usize = 4;
@@ -110,7 +111,8 @@ pub(super) struct Collections<'a> {
 }
 
 impl<'a> Collections<'a> {
-    /// Each collection has its name, and the revision to read it at, where 0 is the latest. `prefix` selects keys.
+    /// Each collection has its name, and the revision to read it at, where 0 is the latest. `prefix` selects
+    /// keys.
     pub(super) fn new(client: &'a Client, all: &'a [(String, u64)], prefix: &'a str) -> Collections<'a> {
         Collections { client, prefix, unread: all, opened: VecDeque::new(), batch_count: BATCH_GROWTH }
     }

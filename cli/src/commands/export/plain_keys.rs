@@ -34,7 +34,8 @@ impl PlainKeys {
         PlainKeys { pages, reader }
     }
 
-    /// The next keys with their values. It must not be called again after an error, or after `None` at the end.
+    /// The next keys with their values. It must not be called again after an error, or after `None` at the
+    /// end.
     pub(super) async fn next_batch(&mut self) -> Result<Option<Vec<Record>>, Diagnostic> {
         let Some((page, received_at)) = self.pages.recv().await else {
             let failed = |e: tokio::task::JoinError| {

@@ -49,8 +49,8 @@ impl Sink {
         })
     }
 
-    /// Lets [`Sink::restart`] succeed until the end, as far as there is room to keep the output back. It is called before the
-    /// first record.
+    /// Lets [`Sink::restart`] succeed until the end, as far as there is room to keep the output back. It is
+    /// called before the first record.
     pub(super) fn keep_back(&mut self) {
         if !self.is_temporary() && !self.is_terminal {
             self.spool = Some(Spool::default());

@@ -16,7 +16,8 @@ use tokio::net::TcpListener;
 const PORT: u16 = 8000;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Waits until each endpoint has been ready, and then accepts connections at `listen` until the process is ended.
+/// Waits until each endpoint has been ready, and then accepts connections at `listen` until the process is
+/// ended.
 pub(super) async fn run(endpoints: &[String], listen: IpAddr) -> Result<Output, Diagnostic> {
     for endpoint in endpoints {
         print_stderr(format!("waiting until {endpoint} is ready"));
@@ -40,7 +41,8 @@ pub(super) async fn run(endpoints: &[String], listen: IpAddr) -> Result<Output, 
     }
 }
 
-/// Readiness needs no login, so the pod gets no secret and does not verify the node. A name resolves only once its pod runs.
+/// Readiness needs no login, so the pod gets no secret and does not verify the node. A name resolves only
+/// once its pod runs.
 async fn is_ready(endpoint: &str) -> bool {
     let Ok((host, port)) = net::split_port(endpoint) else { return false };
     match net::resolve(host, port).await.unwrap_or_default().first() {

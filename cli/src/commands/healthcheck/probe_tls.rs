@@ -40,7 +40,8 @@ fn config(
 ) -> Result<Arc<ClientConfig>, Error> {
     let certificates = match secret.map(SecretSource::read) {
         Some(Ok(secrets)) => secrets.issue(Holder::CommandLine, tls::now())?,
-        // The file may be readable only by the node, or damaged while the node serves with its last valid version.
+        // The file may be readable only by the node, or damaged while the node serves with its last valid
+        // version.
         Some(Err(_)) => return Credentials::danger_to_any_server(PROTOCOLS),
         None => SecretCertificates { authorities, own: None },
     };

@@ -26,8 +26,8 @@ use std::time::Duration;
 pub(super) struct Policy {
     pub(super) overwrites: bool,
     pub(super) is_dry_run: bool,
-    /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run records them. Any other run
-    /// writes only the keys that still have them.
+    /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run records
+    /// them. Any other run writes only the keys that still have them.
     pub(super) previewed: Option<Arc<KeyVersions>>,
     /// With `--delete`, the file's keys that have a TTL or a lease in the ring.
     pub(super) expiring: Option<Arc<LiveTtls>>,
@@ -49,7 +49,8 @@ impl Policy {
 struct Task {
     line: u64,
     record: Record,
-    /// The version that the last write was to replace, 0 if the key was absent. `None` if no write may have been applied.
+    /// The version that the last write was to replace, 0 if the key was absent. `None` if no write may have
+    /// been applied.
     replaces: Option<u64>,
     /// Read only for a record with flags.
     side_records: SideRecords,
@@ -259,7 +260,8 @@ async fn put_plain(client: &Client, tasks: Vec<Task>) -> impl Iterator<Item = (T
     tasks.into_iter().zip(results)
 }
 
-/// Creates plain keys that have not been read, and returns the others. No error is final, since the key may need no write.
+/// Creates plain keys that have not been read, and returns the others. No error is final, since the key may
+/// need no write.
 async fn create_plain(client: &Client, tasks: Vec<Task>, counts: &mut Counts) -> Vec<Task> {
     let mut others = Vec::new();
     for (task, result) in put_plain(client, tasks).await {

@@ -23,7 +23,8 @@ struct BatchLimits {
 const IN_ORDER: BatchLimits = BatchLimits { keys_max: 100, bytes_max: 512 << 10 };
 const IN_LANE: BatchLimits = BatchLimits { keys_max: 500, bytes_max: 256 << 10 };
 const LANES: u32 = 64;
-/// The default replication factor. In a ring with another one, a lane covers more partitions, which only costs time.
+/// The default replication factor. In a ring with another one, a lane covers more partitions, which only
+/// costs time.
 const REPLICAS: u8 = 3;
 /// This many records at the start of a file stay in order. Lanes would only split them into smaller batches.
 const FIRST_RECORDS: u64 = 1000;

@@ -35,12 +35,14 @@ pub(super) struct Counts {
     pub(super) kept: u64,
     /// The line and key of the first record that was not written because its key has a different value.
     pub(super) first_kept: Option<(u64, String)>,
-    /// The keys that the file does not have: those that are deleted, and those that stay because they have a lease.
+    /// The keys that the file does not have: those that are deleted, and those that stay because they have a
+    /// lease.
     pub(super) deleted: u64,
     pub(super) leased: u64,
     /// The places of the prefixes in which a preview has found keys to delete.
     pub(super) prefixes_with_deletions: BTreeSet<usize>,
-    /// The keys that are left alone because they have changed since the preview, whether or not the file has them.
+    /// The keys that are left alone because they have changed since the preview, whether or not the file has
+    /// them.
     pub(super) changed: u64,
     /// Only a dry run fills the first three.
     pub(super) created_keys: Sample,

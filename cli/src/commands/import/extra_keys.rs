@@ -275,7 +275,8 @@ impl<'a> ExtraKeys<'a> {
         Ok(unsure)
     }
 
-    /// The deletions of a key's records. That of a Consul key's absent lock makes them conflict with a new holder.
+    /// The deletions of a key's records. That of a Consul key's absent lock makes them conflict with a new
+    /// holder.
     fn deletions(&self, key: &LiveKey) -> impl Iterator<Item = Write> + use<> {
         let name = Key::new(&key.name);
         let records = [(Kind::Value, key.version), (Kind::Meta, key.flags_version), (Kind::Lock, 0)];

@@ -115,7 +115,8 @@ impl Reset<'_> {
         }
     }
 
-    /// Names the backup. One of another ring is right after a restore, but may also mean a wrong `--endpoint`.
+    /// Names the backup. One of another ring is right after a restore, but may also mean a wrong
+    /// `--endpoint`.
     async fn origin(&self, client: &Client) -> String {
         let (time, ring) = (time_text(self.coverage.time_ms), self.coverage.ring.to_string());
         match client.status().await {

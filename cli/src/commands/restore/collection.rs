@@ -122,13 +122,15 @@ impl Job<'_> {
         self.version_above_source()
     }
 
-    /// Returns the collection's new revision, and the number of keys that were left out because they have expired.
+    /// Returns the collection's new revision, and the number of keys that were left out because they have
+    /// expired.
     async fn load_and_swap(
         &self,
         staged: v1::LoadCollectionBlockRequest,
         overwrite: bool,
     ) -> Result<(u64, u64), Diagnostic> {
-        // A task, because the file is read without yielding, and may have nothing of this collection for a long time.
+        // A task, because the file is read without yielding, and may have nothing of this collection for a
+        // long time.
         let mut background = JoinSet::new();
         background.spawn(keep_alive(self.client.clone(), staged.clone()));
         let (template, pace) = (staged.clone(), Arc::new(Pace::new()));
@@ -156,8 +158,8 @@ impl Job<'_> {
         Ok((self.swap(v1::FinishCollectionRestoreRequest { collection, restore, overwrite }).await?, expired))
     }
 
-    /// The swap uses up the staged copy, so it is applied at most once. But after an attempt with an unknown outcome, a copy
-    /// that is gone may have been swapped in or discarded.
+    /// The swap uses up the staged copy, so it is applied at most once. But after an attempt with an unknown
+    /// outcome, a copy that is gone may have been swapped in or discarded.
     async fn swap(&self, request: v1::FinishCollectionRestoreRequest) -> Result<u64, Diagnostic> {
         let (mut retry, mut unknown) = (Retry::new(self.format), None);
         let last = loop {

@@ -18,7 +18,8 @@ use tokio::task::JoinSet;
 const LOADS_MAX: usize = 4;
 /// Their content, beyond the first. Large values are loaded one at a time.
 const LOADING_BYTES_MAX: usize = 4 << 20;
-/// The least that an entry counts towards that limit. A replica may apply all blocks in one step, whose time depends on their entries.
+/// The least that an entry counts towards that limit. A replica may apply all blocks in one step, whose time
+/// depends on their entries.
 const ENTRY_BYTES_MIN: usize = LOADING_BYTES_MAX / backup::ENTRIES_MAX;
 
 impl Job<'_> {
@@ -32,8 +33,8 @@ impl Job<'_> {
         ExpiredLeases::read(&mut Reader::open(&mut source, self.flags.etcd_collection())?, rule)
     }
 
-    /// Calls `send` for each block, or with `only` for each that has an entry of that collection. Returns the number of
-    /// keys that it has left out because they have expired.
+    /// Calls `send` for each block, or with `only` for each that has an entry of that collection. Returns the
+    /// number of keys that it has left out because they have expired.
     pub(super) async fn load<F, A>(&self, only: Option<&str>, send: F) -> Result<u64, Diagnostic>
     where
         F: Fn(Client, Block) -> A + Clone + Send + Sync + 'static,

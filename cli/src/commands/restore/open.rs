@@ -53,7 +53,8 @@ impl Open {
     }
 }
 
-/// Whether a restore or an earlier `open` was interrupted. The status does not show that, but the start of a backup asks every partition.
+/// Whether a restore or an earlier `open` was interrupted. The status does not show that, but the start of a
+/// backup asks every partition.
 async fn has_closed_partitions(client: &Client) -> Result<bool, Diagnostic> {
     match async { client.backup().await?.next().await }.await.map_err(diagnose) {
         Err(error) if error.code == errors::RESTORE_UNFINISHED => Ok(true),

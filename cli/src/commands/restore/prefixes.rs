@@ -9,7 +9,8 @@ use backup::Summary;
 use backup::ring_records::SavedRecord;
 use std::collections::BTreeSet;
 
-/// Gives the users and roles among `records` a grant for each of the backup's collections that they had, and returns those grants.
+/// Gives the users and roles among `records` a grant for each of the backup's collections that they had, and
+/// returns those grants.
 pub(super) fn convert(summary: &Summary, records: &mut [SavedRecord]) -> Vec<HeldGrant> {
     if summary.ring_records(BACKUP_MARK) > 0 {
         return Vec::new();

@@ -91,7 +91,8 @@ impl Job<'_> {
         report_where_not_in_force(&loaded.applied.unwrap_or_default(), output);
     }
 
-    /// Gives the collection `name` the indexes of the file's collection `source`, and says what else the file has.
+    /// Gives the collection `name` the indexes of the file's collection `source`, and says what else the file
+    /// has.
     pub(super) async fn restore_indexes_of(&self, source: &str, name: &str, output: &mut Output) {
         let indexes = left_behind::saved_indexes(self.summary.header.as_ref(), source, name);
         let note = left_behind::add_indexes(&self.client, &indexes).await;

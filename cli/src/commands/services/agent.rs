@@ -70,16 +70,19 @@ pub(crate) struct Agent {
     /// Register the healthy containers of a Docker or Podman engine that have the label kvnode.service
     #[arg(long)]
     docker: bool,
-    /// The engine, as unix://PATH or tcp://HOST:PORT [env: DOCKER_HOST] [default: unix:///var/run/docker.sock]
+    /// The engine, as unix://PATH or tcp://HOST:PORT [env: DOCKER_HOST]
+    /// [default: unix:///var/run/docker.sock]
     #[arg(long, value_name = "URL", requires = "docker", value_parser = Engine::parse)]
     docker_host: Option<Engine>,
-    /// The network whose address is registered, for containers without the label kvnode.network [default: the overlay network]
+    /// The network whose address is registered, for containers without the label kvnode.network
+    /// [default: the overlay network]
     #[arg(long, value_name = "NAME", requires = "docker")]
     network: Option<String>,
     /// Keep an unhealthy container listed as critical, but not in DNS
     #[arg(long, requires = "docker")]
     keep_failing: bool,
-    /// Keep the registrations and their tokens in this private directory, so that the agent still has them after a restart
+    /// Keep the registrations and their tokens in this private directory, so that the agent still has them
+    /// after a restart
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     /// Run the script checks that are registered through this agent, and remember their commands in this file
@@ -182,7 +185,8 @@ impl Agent {
         }
     }
 
-    /// The agent's own client, and that for its callers. Neither connects yet, because a host may start before the ring.
+    /// The agent's own client, and that for its callers. Neither connects yet, because a host may start
+    /// before the ring.
     fn clients(&self, target: &ClientOptions) -> Result<[Client; 2], Diagnostic> {
         if target.secrets.is_some() {
             let fix = "give it a credential from 'kvnode user add --credential' instead";
@@ -251,7 +255,8 @@ impl Agent {
         })
     }
 
-    /// The host's address. It waits for a node, because before that the network may not be up, and the members are unknown.
+    /// The host's address. It waits for a node, because before that the network may not be up, and the
+    /// members are unknown.
     async fn address(&self, target: &ClientOptions, client: &Client) -> IpAddr {
         if let Some(address) = self.advertise {
             return address;

@@ -69,7 +69,8 @@ pub(super) async fn guess_host(engine: &Engine, mut nodes: Vec<SocketAddr>) -> H
     Host::Guessed(host_address::towards(&nodes).filter(is_of_host))
 }
 
-/// Registers the engine's containers until this process is stopped. `network` is for containers without a network label.
+/// Registers the engine's containers until this process is stopped. `network` is for containers without a
+/// network label.
 pub(super) async fn run(
     engine: Engine,
     (host, network): (Host, Option<String>),
@@ -126,7 +127,8 @@ struct Follower {
 }
 
 impl Follower {
-    /// Publishes every change. The instances outlast a silent engine by `ttl`, because containers can survive its restart.
+    /// Publishes every change. The instances outlast a silent engine by `ttl`, because containers can survive
+    /// its restart.
     async fn follow(&mut self, instances: [watch::Sender<Instances>; 2], ttl: Duration) -> ! {
         let (mut listed_at, mut reported_at) = (Instant::now(), None);
         loop {
@@ -257,7 +259,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Asks the engine only about new networks. A manager of a swarm answers this call slowly or not at all while the swarm has no quorum.
+    /// Asks the engine only about new networks. A manager of a swarm answers this call slowly or not at all
+    /// while the swarm has no quorum.
     async fn classify_networks(&mut self, containers: impl Iterator<Item = &Container>) -> io::Result<()> {
         let names: BTreeSet<&str> =
             containers.flat_map(|container| self.site.networks_to_classify(container)).collect();

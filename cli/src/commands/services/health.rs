@@ -35,7 +35,8 @@ fn summary(output: &str) -> &str {
 }
 
 impl Monitor<'_> {
-    /// Publishes every change of the entry and of the report. It runs beside the calls to the ring, so that an outage delays no check.
+    /// Publishes every change of the entry and of the report. It runs beside the calls to the ring, so that
+    /// an outage delays no check.
     pub(super) async fn run(&self, wanted: [watch::Sender<Wanted>; 2]) -> ! {
         let mut thresholds = vec![self.thresholds.clone(); self.checks.len()];
         let unknown =

@@ -14,12 +14,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The shortest time between two writes of the entry. It paces retries, and writes that compete with another writer.
+/// The shortest time between two writes of the entry. It paces retries, and writes that compete with another
+/// writer.
 pub(super) const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long deregistration may delay an exit. Container engines kill a process ten seconds after SIGTERM.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The value that the entry should have, or why there should be none. `None` before the first result of the checks.
+/// The value that the entry should have, or why there should be none. `None` before the first result of the
+/// checks.
 pub(super) type Wanted = Option<Result<Value, String>>;
 
 /// The entry of one instance of a service.
@@ -52,8 +54,8 @@ impl Registration {
         }
     }
 
-    /// Follows `health` until this is dropped. It returns only if the ring refuses the first registration: a service that
-    /// is already in use is never stopped because of the registry.
+    /// Follows `health` until this is dropped. It returns only if the ring refuses the first registration: a
+    /// service that is already in use is never stopped because of the registry.
     pub(super) async fn follow(&mut self, mut health: watch::Receiver<Wanted>) -> Error {
         loop {
             let current = health.borrow_and_update().clone();
@@ -141,7 +143,8 @@ impl Registration {
     /// Waits until the entry that was written at `revision` may no longer be right, and says why.
     async fn wait_for_change(&self, value: &Value, revision: u64) -> String {
         let Some(lease) = &self.lease else { return "it has no lease".to_owned() };
-        // Another process that registers the same instance is left alone. This one takes over when that entry goes.
+        // Another process that registers the same instance is left alone. This one takes over when that entry
+        // goes.
         let is_intact = |item: &Item| item.value.as_ref() == Some(value) && item.lease != 0;
         let changed = async {
             let mut watch = self.services.watch(Span::key(&self.key), Some(revision + 1)).await?;
@@ -173,7 +176,8 @@ pub(super) fn is_denied(e: &Error) -> bool {
     e.detail().is_some_and(|d| d.code == errors::PERMISSION_DENIED.code)
 }
 
-/// Whether retrying is futile, as with a wrong token. An overloaded node rejects requests too, but only for a while.
+/// Whether retrying is futile, as with a wrong token. An overloaded node rejects requests too, but only for a
+/// while.
 pub(super) fn is_refusal(e: &Error) -> bool {
     let exit = e.detail().and_then(|d| errors::lookup(&d.code)).map(|code| code.exit);
     matches!(e, Error::Rejected(_)) && exit != Some(errors::Exit::Timeout)

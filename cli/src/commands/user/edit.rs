@@ -194,7 +194,8 @@ impl UserArgs {
         }
     }
 
-    /// Replaces the user's permissions. Its certificates and its key space are kept unless new ones are given.
+    /// Replaces the user's permissions. Its certificates and its key space are kept unless new ones are
+    /// given.
     fn set(&self, user: &mut RingUser) -> Output {
         let (mut output, entry) = (self.user.set(user, &self.grants()), &mut user.entry);
         if !self.certificate.is_empty() {
@@ -259,7 +260,8 @@ fn key_space_hint(user: &str, RingUser { entry, roles, .. }: &RingUser) -> Optio
     })
 }
 
-/// Generates a token and stores its hash. Expired ones are dropped, so that regular rotations leave nothing behind.
+/// Generates a token and stores its hash. Expired ones are dropped, so that regular rotations leave nothing
+/// behind.
 fn issue_token(name: &str, user: &mut RingUser, expires: Option<Duration>) -> Result<Output, Diagnostic> {
     let (token, now_s) = (generate_token()?, auth::now_s());
     user.entry.tokens.retain(|hash| user.expiries.get(hash).is_none_or(|at| *at > now_s));

@@ -101,7 +101,8 @@ fn resolve(path: &Path) -> PathBuf {
     path
 }
 
-/// Serializes concurrent edits, which would otherwise undo each other. The lock is on the directory, since the file is replaced.
+/// Serializes concurrent edits, which would otherwise undo each other. The lock is on the directory, since
+/// the file is replaced.
 fn lock(path: &Path) -> Option<File> {
     let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Some network file systems have no locks on directories; a single edit works there all the same.

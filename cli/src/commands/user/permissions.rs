@@ -129,7 +129,8 @@ impl UserPermissions {
         Ok(output)
     }
 
-    /// Removes these permissions and roles. One that the user lacks is an error, so that a typo does not leave access in place.
+    /// Removes these permissions and roles. One that the user lacks is an error, so that a typo does not
+    /// leave access in place.
     pub(super) fn revoke(&self, user: &mut RingUser) -> Result<Output, Diagnostic> {
         let (mut kept, mut roles, revoked) = (user.entry.grants(), user.roles.clone(), self.some_grants()?);
         let held = flags(&kept, &roles);

@@ -138,7 +138,8 @@ impl Ring {
         let v1::User { revision, mut has_password, .. } = former.unwrap_or_default();
         if has_password && let UserEdit::Token { only: true, remove_password, .. } = edit {
             has_password = !remove_password;
-            // The token of a login is derived from the password, so it can only be revoked together with that.
+            // The token of a login is derived from the password, so it can only be revoked together with
+            // that.
             let note = if has_password {
                 "warning: the user's etcd password and its logins stay valid; to end them, add --remove-password"
             } else {

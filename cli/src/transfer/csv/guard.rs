@@ -14,18 +14,21 @@ use std::borrow::Cow;
 pub(super) const SEPARATOR: char = '+';
 /// The mark of a row whose cells contain line breaks. Those are LF, whatever an editor has made of them.
 const LF: &str = "lf";
-/// Excel cuts a cell off after 32,767 characters, and LibreOffice after 65,535. The length of a longer one is recorded.
+/// Excel cuts a cell off after 32,767 characters, and LibreOffice after 65,535. The length of a longer one is
+/// recorded.
 const CELL_BYTES_MAX: usize = 32_000;
 /// Excel shows longer numbers with an exponent, and saves what it shows.
 const NUMBER_CHARS_MAX: usize = 11;
 
-/// Whether a spreadsheet may evaluate a cell. Apostrophes are skipped, so that adding one does not change the answer.
+/// Whether a spreadsheet may evaluate a cell. Apostrophes are skipped, so that adding one does not change the
+/// answer.
 fn is_like_formula(text: &str) -> bool {
     let first = text.chars().find(|c| *c != '\'' && (matches!(c, '\t' | '\r' | '\n') || !c.is_whitespace()));
     first.is_some_and(|c| "=+-@\t\r\n＝＋－＠".contains(c))
 }
 
-/// Whether a cell can be a spreadsheet's own output. A number or a date has a digit, and a boolean or an error is in capitals.
+/// Whether a cell can be a spreadsheet's own output. A number or a date has a digit, and a boolean or an
+/// error is in capitals.
 fn may_be_reformatted(cell: &str) -> bool {
     !cell.is_empty() && (cell.contains(char::is_numeric) || !cell.contains(char::is_lowercase))
 }
@@ -54,7 +57,8 @@ impl Guards {
         Guards { is_for_spreadsheet, marks: Vec::new() }
     }
 
-    /// A cell with this text. It is always quoted, because a spreadsheet may also split at semicolons, tabs or spaces.
+    /// A cell with this text. It is always quoted, because a spreadsheet may also split at semicolons, tabs
+    /// or spaces.
     pub(super) fn cell(&mut self, column: &str, text: &str) -> String {
         // A spreadsheet drops the quotes that tell the empty key from a missing one.
         let is_marked = self.is_for_spreadsheet && (!text.is_empty() || column == "key");

@@ -162,7 +162,8 @@ impl Header {
         self.indexes.map(|index| cells.get(index?))
     }
 
-    /// Whether a row is a record, and not empty or a repetition of the header. Refuses one that is ambiguous or does not fit.
+    /// Whether a row is a record, and not empty or a repetition of the header. Refuses one that is ambiguous
+    /// or does not fit.
     pub(super) fn is_record(&self, line: u64, cells: &[Cell]) -> Result<bool, ReadError> {
         let [key, value, ..] = self.select(cells);
         if cells.iter().all(|cell| cell.text.trim().is_empty()) {
@@ -190,7 +191,8 @@ impl Header {
         self.check_shape(cells).map(|()| true).map_err(|cause| ReadError::new(line, cause, fix))
     }
 
-    /// The names in a row that has `key`, `value` and nothing but names of columns, as in files that were concatenated.
+    /// The names in a row that has `key`, `value` and nothing but names of columns, as in files that were
+    /// concatenated.
     fn as_header(&self, cells: &[Cell]) -> Option<Vec<String>> {
         let name = |cell: &Cell| {
             let name = (cell.text.len() <= OPEN_HEADER_BYTES_MAX).then(|| column_name(cell))?;

@@ -3,7 +3,8 @@
 /// The columns that give a key its time of expiry.
 const EXPIRY_COLUMNS: [&str; 2] = ["ttl_ms", "expires_at"];
 
-/// What to do about the unknown column `name`, if ignoring it would change the records. `names` are all columns.
+/// What to do about the unknown column `name`, if ignoring it would change the records. `names` are all
+/// columns.
 pub(super) fn fix(name: &str, names: &[String]) -> Option<&'static str> {
     let lacks = |column: &str| !names.iter().any(|other| other == column);
     let words = || name.split(|c: char| !c.is_alphabetic());

@@ -30,7 +30,8 @@ pub fn json_mistake(rest: &str) -> Option<&'static str> {
     known.map(|(_, mistake)| *mistake)
 }
 
-/// The cause of an error that a TOML parser reports with this span and message. It repeats no value of the file.
+/// The cause of an error that a TOML parser reports with this span and message. It repeats no value of the
+/// file.
 pub fn toml_cause(text: &str, span: Option<Range<usize>>, message: &str) -> String {
     let before = span.and_then(|span| text.get(..span.start)).unwrap_or_default();
     let start = before.rfind('\n').map_or(0, |at| at + 1);

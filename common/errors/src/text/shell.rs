@@ -14,12 +14,14 @@ fn is_literal(c: char) -> bool {
     c.is_alphanumeric() || "_-./:,@+".contains(c)
 }
 
-/// Whether the character stands for itself between double quotes, and cannot end the single quotes around a command.
+/// Whether the character stands for itself between double quotes, and cannot end the single quotes around a
+/// command.
 fn is_literal_in_quotes(c: char) -> bool {
     is_literal(c) || (c == ' ' || c.is_ascii_graphic()) && !"\"'`$\\!".contains(c)
 }
 
-/// Formats text as one word of a shell command: as it is, in double quotes, or as `$'...'` with escaped bytes.
+/// Formats text as one word of a shell command: as it is, in double quotes, or as `$'...'` with escaped
+/// bytes.
 ///
 /// No shell can pass a NUL character, and the word ends at the first one.
 pub fn shell_word(text: impl AsRef<[u8]>) -> String {
@@ -33,7 +35,8 @@ pub fn shell_word(text: impl AsRef<[u8]>) -> String {
                 if byte.is_ascii() && is_literal(char::from(byte)) {
                     word.push(char::from(byte));
                 } else {
-                    // Octal, because a hexadecimal escape has no fixed length in every shell. Writing to a string cannot fail.
+                    // Octal, because a hexadecimal escape has no fixed length in every shell. Writing to a
+                    // string cannot fail.
                     let _ = write!(word, "\\{byte:03o}");
                 }
             }

@@ -21,7 +21,8 @@ pub struct Details {
     pub tags: Vec<String>,
     /// Named values for clients.
     pub meta: BTreeMap<String, String>,
-    /// Whether the ring wrote this key for an instance in the registry. The value then has the member `"source": "kvnode/registry"`.
+    /// Whether the ring wrote this key for an instance in the registry. The value then has the member
+    /// `"source": "kvnode/registry"`.
     pub is_copy: bool,
 }
 

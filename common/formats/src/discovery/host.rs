@@ -15,7 +15,8 @@ pub const HEARTBEAT_PATH: &str = "/v1/kvnode/heartbeat";
 pub const PERMISSIONS_PATH: &str = "/v1/kvnode/permissions";
 /// The header with the name of the host.
 pub const AGENT_HEADER: &str = "x-kvnode-agent";
-/// The header with a random number that only one agent's process knows. It shows which requests have come through that agent.
+/// The header with a random number that only one agent's process knows. It shows which requests have come
+/// through that agent.
 pub const AGENT_SECRET_HEADER: &str = "x-kvnode-agent-secret";
 /// The time between two heartbeats of an idle agent.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
@@ -43,7 +44,8 @@ pub struct Heartbeat {
     /// Whether this last heartbeat removes the host with its instances.
     #[serde(default)]
     pub is_leaving: bool,
-    /// Whether the node writes to the registry before it reads the records. A salvage shows in [`RegistryHistory`] only after a write.
+    /// Whether the node writes to the registry before it reads the records. A salvage shows in
+    /// [`RegistryHistory`] only after a write.
     #[serde(default)]
     pub confirms_history: bool,
 }
@@ -68,7 +70,8 @@ pub struct HeartbeatReply {
     pub version: u64,
     /// All checks that the agent is to run, unless it has sent this version.
     pub checks: Option<Vec<HostCheck>>,
-    /// Whether a check of the host itself is critical, such as maintenance mode. It is valid only with `checks`.
+    /// Whether a check of the host itself is critical, such as maintenance mode. It is valid only with
+    /// `checks`.
     #[serde(default)]
     pub is_out_of_service: bool,
     /// They come with `checks`, unless they are too large.
@@ -89,7 +92,8 @@ pub struct HostRecords {
     pub checks: BTreeMap<String, CheckRecord>,
 }
 
-/// Names a period in which the registry has lost no write. A record that disappears within one period was deregistered.
+/// Names a period in which the registry has lost no write. A record that disappears within one period was
+/// deregistered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RegistryHistory {
     /// The ID of the ring.
@@ -134,7 +138,8 @@ pub struct HostCheck {
     pub id: String,
     /// The revision that registered it.
     pub create_revision: u64,
-    /// The revision that last changed it. It is 0 for a check that only the agent has, whose results are not reported.
+    /// The revision that last changed it. It is 0 for a check that only the agent has, whose results are not
+    /// reported.
     pub revision: u64,
     /// What to run.
     pub definition: ProbeDefinition,

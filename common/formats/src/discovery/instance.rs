@@ -136,7 +136,8 @@ impl Instance {
         self.machine.checks.iter().chain(&self.checks)
     }
 
-    /// Its approximate size in a response, which repeats its node for each instance, and its tags for each check.
+    /// Its approximate size in a response, which repeats its node for each instance, and its tags for each
+    /// check.
     pub fn size_bytes(&self) -> usize {
         self.machine.stored.as_ref().map_or(0, |node| node.size_bytes)
             + self.stored.size_bytes * (1 + self.checks.len())
@@ -148,8 +149,8 @@ impl Instance {
         self.all_checks().map(Check::status).max().unwrap_or(Status::Passing)
     }
 
-    /// Whether it is a report that claims health. That counts only beside an entry: a ring whose memory is full deletes the entry of a
-    /// failed instance, but may refuse the new report.
+    /// Whether it is a report that claims health. That counts only beside an entry: a ring whose memory is
+    /// full deletes the entry of a failed instance, but may refuse the new report.
     pub fn needs_entry(&self) -> bool {
         self.origin == Origin::Report && self.status() != Status::Critical
     }
@@ -206,8 +207,8 @@ impl Instance {
     }
 }
 
-/// Joins the instances of entries and those of the registry. An instance with an entry and a report is listed once: the report has
-/// more detail, but the entry decides whether it is healthy.
+/// Joins the instances of entries and those of the registry. An instance with an entry and a report is listed
+/// once: the report has more detail, but the entry decides whether it is healthy.
 pub fn merge<'a>(
     entries: impl Iterator<Item = Instance>,
     registered: impl Iterator<Item = &'a Arc<Instance>>,

@@ -117,7 +117,8 @@ impl Status {
     }
 }
 
-/// A node that was registered by name, or by its agent. Other nodes exist only through their services and checks.
+/// A node that was registered by name, or by its agent. Other nodes exist only through their services and
+/// checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeRecord {
@@ -174,7 +175,8 @@ pub struct CheckRecord {
     pub name: String,
     /// A description for people.
     pub notes: String,
-    /// `http`, `tcp`, `grpc`, `script`, `ttl` or `maintenance`. It is empty if only clients set the state, and for the health of a host.
+    /// `http`, `tcp`, `grpc`, `script`, `ttl` or `maintenance`. It is empty if only clients set the state,
+    /// and for the health of a host.
     pub r#type: String,
     /// The state as last written.
     pub status: Status,
@@ -246,7 +248,8 @@ pub struct ProbeDefinition {
 }
 
 impl ProbeDefinition {
-    /// The time between two runs. Consul has the same minimum, and the maximum only keeps the arithmetic in range.
+    /// The time between two runs. Consul has the same minimum, and the maximum only keeps the arithmetic in
+    /// range.
     pub fn interval(&self) -> Duration {
         Duration::from_millis(self.interval_ms.clamp(1000, 30 * 24 * 3_600_000))
     }

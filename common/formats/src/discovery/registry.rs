@@ -205,7 +205,8 @@ impl Registry {
         self.groups.get(&name)?.instances.get(&(Origin::Http, id.clone()))
     }
 
-    /// The machines that have a record or a check of their own: all, the one with a name, or those with any failing check.
+    /// The machines that have a record or a check of their own: all, the one with a name, or those with any
+    /// failing check.
     pub fn machines(&self, facet: Option<&Facet>) -> Vec<&Arc<Machine>> {
         match facet {
             None => self.machines.values().collect(),
@@ -237,7 +238,8 @@ impl Registry {
         self.check(check).is_some_and(|check| check.status() != Status::Critical)
     }
 
-    /// The checks of an instance, or those of a node itself. The health of a host does not count towards their limit.
+    /// The checks of an instance, or those of a node itself. The health of a host does not count towards
+    /// their limit.
     pub fn checks_of(&self, owner: &Id) -> Vec<Check> {
         let ids = self.check_ids.range((owner.clone(), String::new())..).take_while(|(of, _)| of == owner);
         ids.filter_map(|(_, local)| self.check(&Id::new(&owner.node, local))).take(CHECKS_MAX + 1).collect()
@@ -256,7 +258,8 @@ impl Registry {
         })
     }
 
-    /// Whether writing a record would take more space. A change of health does not count, because outputs are bounded.
+    /// Whether writing a record would take more space. A change of health does not count, because outputs are
+    /// bounded.
     pub fn grows_with(&self, key: &Key, value: &Value) -> bool {
         let keeps_size = |(kind, id)| match kind {
             Kind::Service => Some(record_bytes(key, value) <= self.services.get(&id)?.size_bytes),
@@ -366,7 +369,8 @@ impl Registry {
         let before = self.owner_of(id);
         let old = self.checks.apply(id, item, &mut self.space);
         let after = self.owner_of(id);
-        // Clients put a time or a load into each heartbeat, which must not wake every watcher of their service.
+        // Clients put a time or a load into each heartbeat, which must not wake every watcher of their
+        // service.
         if let (Some(old), Some(new), Some(owner)) = (old, self.checks.get(id), &after)
             && old.record.ttl_s.is_some()
             && old.record.output != new.record.output
@@ -385,7 +389,8 @@ impl Registry {
     }
 
     fn apply_report(&mut self, id: &Id, item: &CollectionItem) {
-        // Services are grouped without regard to case, but the permission to report `Web` must not reach `web`.
+        // Services are grouped without regard to case, but the permission to report `Web` must not reach
+        // `web`.
         let (name, Ok(()), Ok(address)) = (&id.node, check_name(&id.node), id.local.parse()) else { return };
         self.reports.apply(id, item, &mut self.report_space);
         let key = format!("{name}/{}", id.local);

@@ -6,7 +6,8 @@ use rpds::RedBlackTreeMapSync;
 use std::hash::DefaultHasher;
 use std::sync::Arc;
 
-/// Values by the hashes of their class and their id. The hash has no random key, so that all nodes choose the same value.
+/// Values by the hashes of their class and their id. The hash has no random key, so that all nodes choose the
+/// same value.
 #[derive(Debug)]
 pub struct Representatives<V>(RedBlackTreeMapSync<(u64, u64), Arc<V>>);
 

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use store::collection::CollectionItem;
 use store::{Key, LeaseId, Value};
 
-/// The approximate memory of a record and its places in the indexes, and of each string in it, without their bytes.
+/// The approximate memory of a record and its places in the indexes, and of each string in it, without their
+/// bytes.
 const RECORD_BYTES: usize = 440;
 const STRING_BYTES: usize = 32;
 
@@ -83,7 +84,8 @@ impl<T: DeserializeOwned> Table<T> {
         self.0.range(Id::new(node, "")..).take_while(move |(id, _)| id.node == node)
     }
 
-    /// Replaces or removes a record, and returns the previous one. A record that is malformed or does not fit counts as absent.
+    /// Replaces or removes a record, and returns the previous one. A record that is malformed or does not fit
+    /// counts as absent.
     pub(super) fn apply(
         &mut self,
         id: &Id,

@@ -7,7 +7,8 @@ use ring::{NodeId, RingId};
 pub enum AddressReport {
     /// No node of this ring is there: no connection could be made, or something else has answered.
     Vacant,
-    /// Follows `Vacant` if the connection was refused, or a stranger has answered. A firewall can refuse it too.
+    /// Follows `Vacant` if the connection was refused, or a stranger has answered. A firewall can refuse it
+    /// too.
     Refused,
     /// A process accepts connections there. It may be a paused node of this ring.
     Occupied,
@@ -27,6 +28,7 @@ pub enum AddressReport {
     },
     /// The node there is a member of this node's ring, and speaks no protocol that this release does.
     TooOld(NodeId),
-    /// A ring that this node cannot join is in contact with it, because their releases or security settings do not match.
+    /// A ring that this node cannot join is in contact with it, because their releases or security settings
+    /// do not match.
     LockedOut,
 }

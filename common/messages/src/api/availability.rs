@@ -4,22 +4,24 @@ use super::Closure;
 use ring::members::Impairment;
 use ring::{NodeRef, PartitionId};
 
-/// The lasting faults of a ring. All but `partitions_unserved` and `awaited_without_room` are about the whole ring, from its
-/// members' gossip.
+/// The lasting faults of a ring. All but `partitions_unserved` and `awaited_without_room` are about the whole
+/// ring, from its members' gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AvailabilityStatus {
     /// Running members that cannot store what they are sent, this node included. They do not count towards
     /// `tolerated_failures`.
     pub impaired: Vec<(NodeRef, Impairment)>,
-    /// Pairs of members whose direct link is broken, and which talk through a third. Each pair is listed once.
+    /// Pairs of members whose direct link is broken, and which talk through a third. Each pair is listed
+    /// once.
     pub relayed_links: Vec<(NodeRef, NodeRef)>,
-    /// Members with the number of replicas that they should hold and have no room for. Those replicas are not in
-    /// `partitions_awaited`, except for `awaited_without_room`.
+    /// Members with the number of replicas that they should hold and have no room for. Those replicas are not
+    /// in `partitions_awaited`, except for `awaited_without_room`.
     pub replicas_refused: Vec<(NodeRef, usize)>,
-    /// Partitions that have had pending entries for several seconds and decided none, each with its leader. Only the
-    /// first few of each leader are listed.
+    /// Partitions that have had pending entries for several seconds and decided none, each with its leader.
+    /// Only the first few of each leader are listed.
     pub stuck: Vec<(PartitionId, NodeRef)>,
-    /// Replicas that have stopped because an invariant was violated. Only the first few of each node are listed.
+    /// Replicas that have stopped because an invariant was violated. Only the first few of each node are
+    /// listed.
     pub stopped: Vec<(PartitionId, NodeRef)>,
     /// Replicas that have recently differed from a majority, as their leaders have announced.
     pub diverged: Vec<(PartitionId, NodeRef)>,
@@ -27,10 +29,11 @@ pub struct AvailabilityStatus {
     pub disputed: Vec<PartitionId>,
     /// Partitions with fewer members that can still vote than they should have.
     pub partitions_under_replicated: usize,
-    /// The part of `partitions_without_quorum` whose members are not known to be down, but that no leader has claimed for
-    /// the time of an election.
+    /// The part of `partitions_without_quorum` whose members are not known to be down, but that no leader has
+    /// claimed for the time of an election.
     pub partitions_unclaimed: usize,
-    /// The part of `partitions_awaited` that this node has no room for, and awaits because they are under-replicated.
+    /// The part of `partitions_awaited` that this node has no room for, and awaits because they are
+    /// under-replicated.
     pub awaited_without_room: usize,
     /// Partitions that other nodes serve, while this node's replica has found no leader for several seconds.
     pub partitions_unserved: usize,

@@ -11,7 +11,8 @@ use store::backup::{BackupEntry, BackupPosition};
 use store::delta::BackupChange;
 use store::restore::RestoreId;
 
-/// Where each partition of a ring stood at a cut, in an encoding that only the core reads. Files store these bytes.
+/// Where each partition of a ring stood at a cut, in an encoding that only the core reads. Files store these
+/// bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutPosition(pub Vec<u8>);
 
@@ -30,8 +31,8 @@ pub enum BackupRequest {
         /// The collection.
         collection: Key,
     },
-    /// Reads the next entries, one request at a time. The reply is [`BackupReply::Entries`]. A backup ends after its
-    /// last entries, after an error, or after a minute without this request.
+    /// Reads the next entries, one request at a time. The reply is [`BackupReply::Entries`]. A backup ends
+    /// after its last entries, after an error, or after a minute without this request.
     Next {
         /// The backup, which this node coordinates.
         backup: u64,
@@ -69,8 +70,8 @@ pub enum BackupRequest {
         /// The revision that the new one exceeds.
         above: Index,
     },
-    /// Sets the quota of one collection, deletes it, or takes a step of its restore, while the ring serves. The reply is
-    /// [`BackupReply::Revision`]. The steps of a restore may be sent to any node. `Load` may be
+    /// Sets the quota of one collection, deletes it, or takes a step of its restore, while the ring serves.
+    /// The reply is [`BackupReply::Revision`]. The steps of a restore may be sent to any node. `Load` may be
     /// repeated, and must come at least every [`store::expiry::RESTORE_IDLE_MAX`].
     Administer {
         /// The collection.
@@ -78,12 +79,15 @@ pub enum BackupRequest {
         /// The step.
         step: AdminStep,
     },
-    /// Pins one consistent instant of the whole ring for a chain of backups. The reply is [`BackupReply::LinkBegun`].
+    /// Pins one consistent instant of the whole ring for a chain of backups. The reply is
+    /// [`BackupReply::LinkBegun`].
     BeginLink {
-        /// With the position of an earlier cut, `Next` returns the changes since then. Without one, it returns all entries.
+        /// With the position of an earlier cut, `Next` returns the changes since then. Without one, it
+        /// returns all entries.
         since: Option<CutPosition>,
     },
-    /// Asks whether clients' data may have changed since a cut, without holding back writes. The reply is [`BackupReply::Probed`].
+    /// Asks whether clients' data may have changed since a cut, without holding back writes. The reply is
+    /// [`BackupReply::Probed`].
     Probe {
         /// The position of that cut.
         since: CutPosition,
@@ -101,12 +105,13 @@ pub enum BackupReply {
         backup: u64,
         /// No version or revision in the ring was higher.
         version_max: Index,
-        /// The number of entries, apart from the keys that transactions were creating or deleting. For one collection, it is that of
-        /// the partition.
+        /// The number of entries, apart from the keys that transactions were creating or deleting. For one
+        /// collection, it is that of the partition.
         entries_estimate: u64,
         /// The partitions that a partial backup leaves out.
         missing: PartitionSet,
-        /// The transactions that hold locks in the other partitions, and whose decision is in one of those. Their pending writes are left out.
+        /// The transactions that hold locks in the other partitions, and whose decision is in one of those.
+        /// Their pending writes are left out.
         undecided_transactions: u64,
     },
     /// Some entries, in no particular order.
@@ -151,7 +156,8 @@ pub enum BackupReply {
     RestoreBegun {
         /// The id for the other steps.
         restore: RestoreId,
-        /// Whether an interrupted restore of this backup has loaded everything, so that only `FinishRestore` is left.
+        /// Whether an interrupted restore of this backup has loaded everything, so that only `FinishRestore`
+        /// is left.
         is_loaded: bool,
     },
     /// The result of a standby's step.
@@ -167,7 +173,8 @@ pub enum BackupReply {
 pub enum BackupError {
     /// The ring's feature level is too low.
     UpgradeNotFinished,
-    /// No round found all partitions unchanged, because leaders changed or nodes were slow. It can be retried.
+    /// No round found all partitions unchanged, because leaders changed or nodes were slow. It can be
+    /// retried.
     NoConsistentCut,
     /// The backup has timed out, or a node has lost its pinned state. It has to start again.
     Lost,
@@ -185,10 +192,11 @@ pub enum BackupError {
     CollectionNotFound,
     /// This restore of a collection has expired or ended, or another has taken over.
     CollectionRestoreEnded,
-    /// A version is above [`store::restore::FIRST_VERSION_MAX`], or in a restore above [`store::restore::RESTORED_VERSION_MAX`].
+    /// A version is above [`store::restore::FIRST_VERSION_MAX`], or in a restore above
+    /// [`store::restore::RESTORED_VERSION_MAX`].
     VersionTooHigh,
-    /// No delta can start from this position, because the ring was restored, salvaged or repaired since, or is another ring. A
-    /// new base is needed.
+    /// No delta can start from this position, because the ring was restored, salvaged or repaired since, or
+    /// is another ring. A new base is needed.
     PositionInvalid,
     /// An ordinary failure, such as a missing quorum, full memory, or a value above this ring's limit.
     Failed(Failure),

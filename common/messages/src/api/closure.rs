@@ -25,8 +25,8 @@ pub enum Closure {
 }
 
 impl Closure {
-    /// Whether the node reports that it is not ready. The nodes of a replaced or demoted ring stay ready, as those of a standby
-    /// do, because an orchestrator has to route commands to them and restart them in turn.
+    /// Whether the node reports that it is not ready. The nodes of a replaced or demoted ring stay ready, as
+    /// those of a standby do, because an orchestrator has to route commands to them and restart them in turn.
     pub fn makes_unready(self) -> bool {
         !matches!(self, Closure::Replaced { .. } | Closure::Demoted)
     }

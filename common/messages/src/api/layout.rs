@@ -68,7 +68,7 @@ pub struct LayoutReport {
 }
 
 impl LayoutReport {
-    /// The used share of a node's memory for data, in thousandths, above which it is too full to receive replicas for a change.
-    /// That leaves a margin for those that it has yet to give away.
+    /// The used share of a node's memory for data, in thousandths, above which it is too full to receive
+    /// replicas for a change. That leaves a margin for those that it has yet to give away.
     pub const USED_PER_MILLE_MAX: u64 = 800;
 }

@@ -17,20 +17,22 @@ impl NodeStatus {
             && self.availability.partitions_unserved == 0
     }
 
-    /// Whether this node is a member that waits for no replica. Readiness asks for that only once after a join.
+    /// Whether this node is a member that waits for no replica. Readiness asks for that only once after a
+    /// join.
     pub fn is_filled(&self) -> bool {
         self.phase == Phase::Member && self.partitions_awaited == 0
     }
 
-    /// Whether a lasting fault explains the awaited replicas. A missing quorum is no excuse while data is only in memory,
-    /// because the next restart could destroy its last copy.
+    /// Whether a lasting fault explains the awaited replicas. A missing quorum is no excuse while data is
+    /// only in memory, because the next restart could destroy its last copy.
     pub fn is_excused_from_filling(&self) -> bool {
         let is_stored = self.node.id.is_durable() || self.durability.partitions_volatile == 0;
         let excused = if is_stored { self.partitions_without_voters() } else { 0 };
         self.impairment().is_some() || self.partitions_awaited <= excused
     }
 
-    /// Whether the replicas from this node's disk have caught up, apart from those that a lasting fault holds back.
+    /// Whether the replicas from this node's disk have caught up, apart from those that a lasting fault holds
+    /// back.
     pub fn is_recovered(&self) -> bool {
         let refused =
             self.availability.replicas_refused.iter().filter(|(member, _)| member.id == self.node.id);

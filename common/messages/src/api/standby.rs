@@ -10,8 +10,8 @@ use store::standby::StandbyStep;
 pub enum StandbyRequest {
     /// Reads the state of every partition. The reply is [`StandbyReply::States`].
     Inspect,
-    /// Takes a step in every partition, or for `Stage` in those of the changes. `Apply` is repeated until nothing is left. The reply is
-    /// [`StandbyReply::Done`] or [`StandbyReply::Refused`].
+    /// Takes a step in every partition, or for `Stage` in those of the changes. `Apply` is repeated until
+    /// nothing is left. The reply is [`StandbyReply::Done`] or [`StandbyReply::Refused`].
     Step {
         /// The stage.
         stage: u64,
@@ -20,11 +20,13 @@ pub enum StandbyRequest {
     },
     /// Reads a page of each of these partitions, after a position. The reply is [`StandbyReply::Pages`].
     Read(Vec<(PartitionId, Option<BackupPosition>)>),
-    /// Closes every partition of an open ring to clients, at this stage. The reply is as for `Step`. Needs feature level 8.
+    /// Closes every partition of an open ring to clients, at this stage. The reply is as for `Step`. Needs
+    /// feature level 8.
     Demote(u64),
     /// Undoes the demotion at this stage. The reply is as for `Step`. Needs feature level 8.
     Reopen(u64),
-    /// Asks which salvage has last set the ring's own collection back. The reply is [`StandbyReply::RecoveryId`].
+    /// Asks which salvage has last set the ring's own collection back. The reply is
+    /// [`StandbyReply::RecoveryId`].
     RecoveryId,
 }
 

@@ -25,7 +25,8 @@ pub struct RecoveryReport {
     pub share_ppm: u32,
     /// Partitions without a quorum of which no replica is left.
     pub partitions_lost: usize,
-    /// Partitions of which a survivor is out of step with its shared log. They may keep or lack half of a joint entry.
+    /// Partitions of which a survivor is out of step with its shared log. They may keep or lack half of a
+    /// joint entry.
     pub out_of_step: Vec<PartitionId>,
     /// Surviving replicas that could not be read completely. The current core always reports 0.
     pub sources_lost: usize,
@@ -35,8 +36,8 @@ pub struct RecoveryReport {
     pub keys: usize,
     /// The highest recovery epoch of any partition, which counts the ring's forced recoveries.
     pub recovery_epoch: u64,
-    /// Durable members of partitions without a quorum that did not respond. They could return and form a quorum, so
-    /// nothing was recovered unless this is empty.
+    /// Durable members of partitions without a quorum that did not respond. They could return and form a
+    /// quorum, so nothing was recovered unless this is empty.
     pub absent: Vec<NodeRef>,
 }
 
@@ -45,8 +46,8 @@ pub struct RecoveryReport {
 pub enum RemoveOutcome {
     /// The node is retired for good.
     Removed(NodeRef),
-    /// Noted at this node only, because the unreachable members may still be serving as a quorum. Contact with the
-    /// node cancels the removal, and a forced recovery at this node makes it final.
+    /// Noted at this node only, because the unreachable members may still be serving as a quorum. Contact
+    /// with the node cancels the removal, and a forced recovery at this node makes it final.
     Pending(NodeRef),
     /// Not applied: it has left or was removed before.
     AlreadyGone,
@@ -112,7 +113,8 @@ pub struct ZoneStatus {
     pub zones: usize,
     /// The live nodes that hold replicas and have published no zone.
     pub members_without_zone: usize,
-    /// How many zones may fail at once without any key losing its quorum; `None` if some node's zone is unknown.
+    /// How many zones may fail at once without any key losing its quorum; `None` if some node's zone is
+    /// unknown.
     pub tolerated_failures: Option<usize>,
 }
 
@@ -160,10 +162,11 @@ pub struct NodeStatus {
     pub is_fully_replicated: bool,
     /// Partitions of the ring.
     pub partitions: usize,
-    /// Partitions that can be neither read nor written: no quorum of their members is alive and can vote, or no leader claims them.
+    /// Partitions that can be neither read nor written: no quorum of their members is alive and can vote, or
+    /// no leader claims them.
     pub partitions_without_quorum: usize,
-    /// Partitions whose target placement includes this node, but of which it is not a member yet. A memory-only node
-    /// that has just started also awaits the under-replicated partitions of other nodes.
+    /// Partitions whose target placement includes this node, but of which it is not a member yet. A
+    /// memory-only node that has just started also awaits the under-replicated partitions of other nodes.
     pub partitions_awaited: usize,
     /// Keys in all replicas on this node, including the keys of collections.
     pub keys: u64,
@@ -218,7 +221,8 @@ pub struct ChordNeighbours {
     pub fingers: Vec<NodeId>,
 }
 
-/// A node's statistics. [`Rounds`] and [`Totals`] count from its start; all other fields describe the present.
+/// A node's statistics. [`Rounds`] and [`Totals`] count from its start; all other fields describe the
+/// present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStats {
     /// Replicas by state.
@@ -299,7 +303,8 @@ pub struct PartitionView {
     pub members: Vec<(NodeRef, bool)>,
     /// Its leader, if this node knows it.
     pub leader: Option<NodeRef>,
-    /// Whether all its members are near this node and fit to lead, so that a client loses nothing at any of them.
+    /// Whether all its members are near this node and fit to lead, so that a client loses nothing at any of
+    /// them.
     pub has_equal_members: bool,
 }
 
@@ -327,7 +332,8 @@ pub struct KeyLocation {
     pub position: Position,
     /// The slot of the partition's preferred leader.
     pub preferred_slot: Slot,
-    /// For each copy, the position under which a scan finds the key, and the node that holds it as far as this node knows.
+    /// For each copy, the position under which a scan finds the key, and the node that holds it as far as
+    /// this node knows.
     pub replicas: Vec<(Position, Option<NodeRef>)>,
     /// The longest usual round trip from this node to one of them.
     pub round_trip: Duration,

@@ -19,15 +19,18 @@ pub struct TxRequest {
     pub commit: bool,
     /// An id that makes the commit idempotent: the same log with the same id is committed at most once.
     pub op: Option<CommitId>,
-    /// Whether the client says that it has sent this commit before. A proxy repeats a commit without saying so.
+    /// Whether the client says that it has sent this commit before. A proxy repeats a commit without saying
+    /// so.
     pub is_retry: bool,
     /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
     /// How long a retry needs its turn, and may wait for it.
     pub pace: Pace,
-    /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one instant.
+    /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one
+    /// instant.
     pub is_read_only: bool,
-    /// If its large values exceed this size, the call fails with [`ResponseTooLarge`](super::Failure::ResponseTooLarge) before it reads them.
+    /// If its large values exceed this size, the call fails with
+    /// [`ResponseTooLarge`](super::Failure::ResponseTooLarge) before it reads them.
     pub response_bytes_max: Option<usize>,
     /// The keys that its reads reserve until the commit. See [`TxRequest::reserve`].
     pub reserved_keys: BTreeSet<Key>,
@@ -37,9 +40,11 @@ pub struct TxRequest {
     pub reserved_prefixes: Vec<Key>,
     /// Makes this a commit with a point. `commit` must then be set, and `op` must not.
     pub once: Option<Box<OnceCommit>>,
-    /// Makes a commit with a point record its id although it has no key. Only the sending that records it gets a `next_point`.
+    /// Makes a commit with a point record its id although it has no key. Only the sending that records it
+    /// gets a `next_point`.
     pub records_id: bool,
-    /// Whether the log has versions that the client has only named. Unlike a read, such a version may never have been current.
+    /// Whether the log has versions that the client has only named. Unlike a read, such a version may never
+    /// have been current.
     pub has_checks: bool,
 }
 

@@ -7,11 +7,13 @@ use store::change::TtlEffect;
 use store::transaction::once::CollectionPart;
 use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 
-/// Bounds the bytes of lists and documents that one call may edit, counted once per edit, because edits block the event loop.
+/// Bounds the bytes of lists and documents that one call may edit, counted once per edit, because edits block
+/// the event loop.
 const EDITED_BYTES_MAX: usize = 64 << 20;
 
 impl TxRequest {
-    /// Reserves the keys and prefixes that its client may write, if the transaction has conflicted and is to write in a later call.
+    /// Reserves the keys and prefixes that its client may write, if the transaction has conflicted and is to
+    /// write in a later call.
     pub fn reserve(&mut self, may_write: impl Fn(&Key) -> bool) {
         if self.conflicts > 0 && !self.commit && !self.is_read_only {
             let keys = self.steps.iter().map(|step| &step.key);
@@ -126,7 +128,8 @@ impl TxLog {
     }
 }
 
-/// What a commit does to a key's TTL after this write, given what it would have done before. `None` removes the TTL.
+/// What a commit does to a key's TTL after this write, given what it would have done before. `None` removes
+/// the TTL.
 fn ttl_after(change: &Change, before: Option<WriteTtl>) -> Option<WriteTtl> {
     match change.ttl_effect() {
         // No client can make `Change::AddOnNumberFor` a step of a transaction.

@@ -30,8 +30,8 @@ const SNAPSHOT_BATCH_BYTES: usize = 64 << 10;
 /// A report names this many lanes of each class.
 const REPORTED_LANES_MAX: usize = 64;
 
-/// The bounds of a send queue. The core produces entries and snapshots only while there is room, so what reaches them is a
-/// burst of attempts or replies, or relayed traffic.
+/// The bounds of a send queue. The core produces entries and snapshots only while there is room, so what
+/// reaches them is a burst of attempts or replies, or relayed traffic.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueLimits {
     /// A message is refused while its class and the more urgent ones have this backlog.
@@ -45,7 +45,8 @@ struct QueuedMessage<T> {
     message: Message,
     attachment: T,
     size_bytes: usize,
-    /// The class whose backlog includes it. A small message that waits for a large one must not hold back other lanes.
+    /// The class whose backlog includes it. A small message that waits for a large one must not hold back
+    /// other lanes.
     charged_to: Class,
     since: Time,
 }
@@ -164,7 +165,8 @@ impl<T> SendQueue<T> {
         true
     }
 
-    /// The class whose turn it is, among those that have something to send and for which the driver `is_ready`.
+    /// The class whose turn it is, among those that have something to send and for which the driver
+    /// `is_ready`.
     pub fn next_class(&self, is_ready: impl Fn(Class) -> bool) -> Option<Class> {
         let all = Class::ALL.into_iter().zip(&self.classes);
         all.filter(|(class, c)| (c.under_way.is_some() || !c.turns.is_empty()) && is_ready(*class))

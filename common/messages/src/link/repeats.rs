@@ -10,7 +10,8 @@ use paxos::{Ballot, Index, PaxosBody};
 use ring::{NodeId, PartitionId, Time};
 use std::collections::{BTreeSet, VecDeque};
 
-/// A request that arrives this long after its answer was written has not crossed it, so the receiver has dropped it.
+/// A request that arrives this long after its answer was written has not crossed it, so the receiver has
+/// dropped it.
 const CROSSING_TIME: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -31,7 +31,8 @@ impl Message {
         self.needs()
     }
 
-    /// Returns whether the message can be sent on a connection with this protocol. A relayed batch loses the messages that cannot.
+    /// Returns whether the message can be sent on a connection with this protocol. A relayed batch loses the
+    /// messages that cannot.
     pub fn adapt_to(&mut self, protocol: Protocol) -> bool {
         if let Message::Relay { messages, .. } = self {
             messages.retain(|message| protocol.carries(message));

@@ -23,7 +23,8 @@ const TIMEOUT_MAX_S: u32 = 30;
 /// How long the addresses of one family wait for the other's. Some firewalls drop the queries for IPv6.
 const OTHER_FAMILY_WAIT: Duration = Duration::from_millis(1500);
 
-/// The addresses of `name`, which are none if it does not exist. Those of one family suffice if the other query fails.
+/// The addresses of `name`, which are none if it does not exist. Those of one family suffice if the other
+/// query fails.
 pub(super) async fn ask(address: SocketAddr, config: &Config, name: &Name) -> Result<Vec<IpAddr>, NetError> {
     let resolver = resolver(address, config)?;
     let ipv4 = pin!(lookup(&resolver, name, RecordType::A));
@@ -53,7 +54,8 @@ async fn lookup(
 ) -> Result<Vec<IpAddr>, NetError> {
     match resolver.lookup(name.clone(), kind).await {
         Ok(found) => Ok(found.answers().iter().filter_map(|record| record.data.ip_addr()).collect()),
-        // Without the zone's SOA, an empty response may be a referral, which says nothing about the name (RFC 2308).
+        // Without the zone's SOA, an empty response may be a referral, which says nothing about the name
+        // (RFC 2308).
         Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
             if none.response_code == ResponseCode::NXDomain || none.soa.is_some() {
                 return Ok(Vec::new());

@@ -151,7 +151,8 @@ fn the_next_server_replaces_a_silent_one() {
     assert_eq!(silent.search("a").unwrap().len(), 1);
 }
 
-/// A resolver whose server has one address for `a.`, two for the names in `good.`, and is silent about all others.
+/// A resolver whose server has one address for `a.`, two for the names in `good.`, and is silent about all
+/// others.
 fn partly_silent(settings: &str) -> Resolver {
     resolver(&format!("options timeout:1 attempts:1\n{settings}"), |query| {
         match query.queries[0].name.to_ascii().as_str() {

@@ -11,7 +11,8 @@ use std::{fs, io};
 /// The fields of `/proc/PID/status` that are needed here.
 #[derive(Debug, PartialEq, Eq)]
 struct ProcStatus {
-    /// The ID in each nested PID namespace, starting with that of `/proc`. `unshare --pid` keeps the outer `/proc`.
+    /// The ID in each nested PID namespace, starting with that of `/proc`. `unshare --pid` keeps the outer
+    /// `/proc`.
     pids: Vec<i32>,
     groups: Vec<i32>,
     /// In the namespace of `/proc`.

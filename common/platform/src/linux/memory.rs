@@ -19,10 +19,11 @@ pub fn memory_limit_bytes() -> Option<u64> {
     MemoryPools::find().limit_bytes()
 }
 
-/// The memory that this process shares with others: that of the machine, and of each cgroup with a lower limit.
+/// The memory that this process shares with others: that of the machine, and of each cgroup with a lower
+/// limit.
 ///
-/// The machine's does not count if the process's own cgroup has a limit. That memory was allotted to it, and a scheduler
-/// that fills the machine with other containers evicts those first.
+/// The machine's does not count if the process's own cgroup has a limit. That memory was allotted to it, and
+/// a scheduler that fills the machine with other containers evicts those first.
 #[derive(Debug)]
 pub struct MemoryPools {
     root: PathBuf,
@@ -96,7 +97,8 @@ fn cgroup_limit_bytes(group: &Path) -> Option<u64> {
     own.chain(field(&text(&group.join("memory.stat")), "hierarchical_memory_limit")).min()
 }
 
-/// A cgroup's own figure for its usage includes the page cache, which a durable node fills. So this adds up what cannot be dropped.
+/// A cgroup's own figure for its usage includes the page cache, which a durable node fills. So this adds up
+/// what cannot be dropped.
 fn cgroup_pool(group: &Path) -> Option<MemoryPool> {
     let (total_bytes, stat) = (cgroup_limit_bytes(group)?, text(&group.join("memory.stat")));
     let sum =
@@ -111,7 +113,8 @@ struct Mount {
     root: String,
 }
 
-/// The directories in which this process's own cgroups may be, and those together with their ancestors, in the file system at `root`.
+/// The directories in which this process's own cgroups may be, and those together with their ancestors, in
+/// the file system at `root`.
 fn cgroups(root: &Path) -> (Vec<PathBuf>, BTreeSet<PathBuf>) {
     let (mut leaves, mut found) = (Vec::new(), BTreeSet::new());
     let groups = text(&root.join("proc/self/cgroup"));

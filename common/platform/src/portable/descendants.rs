@@ -62,7 +62,8 @@ impl Descendants {
         self.command = Some(command);
     }
 
-    /// All of them except `excluded` and their descendants, parents first. If `ps` fails, this is the previous result.
+    /// All of them except `excluded` and their descendants, parents first. If `ps` fails, this is the
+    /// previous result.
     pub fn list(&mut self, excluded: &[Pid]) -> Vec<Process> {
         if let Some(mut others) = all_processes() {
             others.retain(|entry| !excluded.contains(&entry.process.pid));

@@ -26,8 +26,8 @@ pub(super) fn continued_version(
     start_index: Index,
 ) -> Index {
     let mut witnesses = witnesses(ctx, replicas, id);
-    // Without a wall clock, the versions jump together with the log index. `version_at` gives the version that an
-    // entry at that index would have.
+    // Without a wall clock, the versions jump together with the log index. `version_at` gives the version
+    // that an entry at that index would have.
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.iter().map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
@@ -48,8 +48,9 @@ pub(super) fn continued_version(
     if id == registry { signal_loss_to_agents(version, start_index) } else { version }
 }
 
-/// The local replicas that show how high a partition's versions may be: its own or, without one, those of all other partitions.
-/// A replica that is below the ring's first version has not got its state yet, and shows nothing.
+/// The local replicas that show how high a partition's versions may be: its own or, without one, those of all
+/// other partitions. A replica that is below the ring's first version has not got its state yet, and shows
+/// nothing.
 fn witnesses<'a>(ctx: &Context, replicas: &'a Replicas, id: PartitionId) -> Vec<&'a Partition> {
     let has_state = |p: &&Partition| p.records.version_at(p.log.chosen()) >= ctx.first_version;
     match replicas.get(id).filter(has_state) {
@@ -64,8 +65,8 @@ fn ring_floor(ctx: &Context, has_survivor: bool, start_index: Index) -> Index {
     let initial_version = ctx.first_version;
     let was_recovered_before = recovery_epoch(start_index) > 1;
     if initial_version == 0 && was_recovered_before && !has_survivor {
-        // The earlier recovery may have made the versions jump with the log index, and no replica shows how far. Only the new
-        // log index is certain to be higher.
+        // The earlier recovery may have made the versions jump with the log index, and no replica shows how
+        // far. Only the new log index is certain to be higher.
         return start_index;
     }
     initial_version
@@ -75,17 +76,19 @@ fn ring_floor(ctx: &Context, has_survivor: bool, start_index: Index) -> Index {
 fn version_above(witness: &Partition, start_index: Index, now_ms: u64) -> Index {
     let last_index = witness.log.chosen();
     if recovery_id(last_index) == recovery_id(start_index) {
-        // This same recovery has just restarted the witness, and raised its versions. If each further partition jumped above
-        // the one before, the jumps would add up and exhaust the versions.
+        // This same recovery has just restarted the witness, and raised its versions. If each further
+        // partition jumped above the one before, the jumps would add up and exhaust the versions.
         return witness.records.version_at(start_index);
     }
     first_version(witness.records.version_at(last_index), now_ms)
 }
 
-/// Raises a version of the *registry*, the collection in which each host's agent registers its services for service discovery.
+/// Raises a version of the *registry*, the collection in which each host's agent registers its services for
+/// service discovery.
 ///
-/// An agent registers its services again when the registry's version enters another period. The clock does that only about once
-/// an hour, so the version moves on by as many periods as the recovery epoch, which is at least 1.
+/// An agent registers its services again when the registry's version enters another period. The clock does
+/// that only about once an hour, so the version moves on by as many periods as the recovery epoch, which is
+/// at least 1.
 fn signal_loss_to_agents(version: Index, start_index: Index) -> Index {
     let period = VersionScale::of(version).period();
     (version / period + recovery_epoch(start_index)).saturating_mul(period)

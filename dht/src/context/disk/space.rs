@@ -46,7 +46,8 @@ struct RefusedEntries {
 
 impl SpaceBudget {
     pub(super) fn set(&mut self, space: WalSpace) {
-        // While there is free space, the charged bytes went there and not into the preallocated segment, so the counts restart.
+        // While there is free space, the charged bytes went there and not into the preallocated segment, so
+        // the counts restart.
         if !self.space.is_exhausted {
             self.snapshot_bytes = 0;
             self.entry_bytes = 0;
@@ -65,7 +66,8 @@ fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
     let (Some(journal), Some(position_max)) = (&ctx.journal, ctx.disk.budget.space.position_max) else {
         return true;
     };
-    // `head.position` is where the synced WAL ends. The batch being synced and the one being collected come on top of it.
+    // `head.position` is where the synced WAL ends. The batch being synced and the one being collected come
+    // on top of it.
     let unsynced_bytes = ctx.disk.in_flight_bytes + journal.batch_bytes + bytes;
     ring::to_u64(unsynced_bytes) <= position_max.saturating_sub(journal.head.position)
         || taken_bytes + bytes <= ctx.config.wal_slack_bytes / ALLOWANCE_DIVISOR
@@ -75,13 +77,14 @@ fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
 pub(crate) fn may_fit_snapshot(ctx: &Context, id: PartitionId, replica_bytes: usize) -> bool {
     let budget = &ctx.disk.budget;
     let refused_bytes = budget.refused_chunks.get(&id).copied().unwrap_or(0);
-    // With free space, it is enough that the last refused chunk fits now. Without it, the whole replica has to fit.
+    // With free space, it is enough that the last refused chunk fits now. Without it, the whole replica has
+    // to fit.
     let needed_bytes = if budget.is_exhausted() { refused_bytes.max(replica_bytes) } else { refused_bytes };
     fits(ctx, needed_bytes, budget.snapshot_bytes)
 }
 
-/// Charges a snapshot's chunk, and returns whether it fits. Only a node that is already a member of the partition may use the
-/// preallocated space for it.
+/// Charges a snapshot's chunk, and returns whether it fits. Only a node that is already a member of the
+/// partition may use the preallocated space for it.
 pub(crate) fn admit_chunk(
     ctx: &mut Context,
     id: PartitionId,
@@ -110,8 +113,8 @@ fn added_bytes(entry: &Entry<Command>) -> usize {
     if entry.commands().any(adds_data) { entry.size_bytes() } else { 0 }
 }
 
-/// The bytes in a message that this node may turn away without blocking the partition: entries that were decided without it,
-/// and large proposals while the other members with space are a quorum.
+/// The bytes in a message that this node may turn away without blocking the partition: entries that were
+/// decided without it, and large proposals while the other members with space are a quorum.
 fn optional_bytes(ctx: &Context, log: &Replica<Command>, body: &PaxosBody<Command>) -> usize {
     // This node is spare if the other members with space are a quorum without it (invariant 2).
     let is_spare = || log.has_quorum(&ctx.process, |id| id != ctx.me.id && ctx.member(id).takes_replicas());
@@ -151,8 +154,8 @@ pub(crate) fn admit_entries(
     fits
 }
 
-/// Whether a replica has no space for its next entries. Its leader's messages are then turned away, so the leader seems silent.
-/// The replica must not start an election for that reason, and could not lead either.
+/// Whether a replica has no space for its next entries. Its leader's messages are then turned away, so the
+/// leader seems silent. The replica must not start an election for that reason, and could not lead either.
 pub(crate) fn is_starved(ctx: &Context, id: PartitionId, log: &Replica<Command>) -> bool {
     let Some(refused) = ctx.disk.budget.refused_entries.get(&id) else { return false };
     // A refusal no longer counts once the log has moved on.

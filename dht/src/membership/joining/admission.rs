@@ -22,9 +22,9 @@ use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 
 /// Why a node does not fit this ring, if it does not.
 fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Option<JoinRefusal> {
-    // The *layout* is the ring's replication factor and placement rule, and has version 0 until it first changes. The factor is
-    // checked only until then. Afterwards a node may be configured with any factor that the ring has had, and those are not
-    // recorded.
+    // The *layout* is the ring's replication factor and placement rule, and has version 0 until it first
+    // changes. The factor is checked only until then. Afterwards a node may be configured with any factor
+    // that the ring has had, and those are not recorded.
     let ring_factor = ctx.layout().copies.get();
     if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != ring_factor) {
         return Some(JoinRefusal::ReplicationFactor { ring: ring_factor });
@@ -39,8 +39,9 @@ fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Opti
 
 /// The answer of a node that admits no other at the moment.
 fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRefusal {
-    // The sender may be on probation, and must not bootstrap a second ring if this node belongs to one with data.
-    // That is so if this node is `Held`: a member that does not serve until its ring's feature level is raised.
+    // The sender may be on probation, and must not bootstrap a second ring if this node belongs to one with
+    // data. That is so if this node is `Held`: a member that does not serve until its ring's feature level is
+    // raised.
     let still_has_data = ctx.phase == Phase::Held
         // Or if it is leaving, and its replicas are not empty.
         || (ctx.phase == Phase::Leaving && replicas.may_have_data())
@@ -51,8 +52,8 @@ fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRef
 }
 
 impl Joining {
-    /// Handles a join request. `replication_factor` is the one that the sender requires, if any. `admits_while_leaving` says
-    /// that this node is leaving a ring in which another member remains.
+    /// Handles a join request. `replication_factor` is the one that the sender requires, if any.
+    /// `admits_while_leaving` says that this node is leaving a ring in which another member remains.
     pub(crate) fn on_join(
         &mut self,
         ctx: &mut Context,
@@ -85,8 +86,8 @@ impl Joining {
 
     /// Whether this node can admit any other at the moment.
     fn admits_now(&self, ctx: &Context, replicas: &Replicas, admits_while_leaving: bool) -> bool {
-        // A lone node that has asked to join another ring admits no node. If two admitted each other at the same time, they
-        // would swap their rings.
+        // A lone node that has asked to join another ring admits no node. If two admitted each other at the
+        // same time, they would swap their rings.
         let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
         ctx.ring.is_some() && (ctx.phase == Phase::Member || admits_while_leaving) && !has_asked
     }
@@ -99,22 +100,23 @@ impl Joining {
             ctx.members.record_contact(ctx.now, from.id);
             return self.bootstrap.send_join_accepted(ctx, from, position);
         }
-        // If this node is alone in an empty ring, it schedules a new bootstrap, so that the sender gets its replicas as a
-        // founder, without a transfer. The exception is `keeps_ring`: the last such bootstrap was skipped, because it would
-        // have failed pending client operations.
+        // If this node is alone in an empty ring, it schedules a new bootstrap, so that the sender gets its
+        // replicas as a founder, without a transfer. The exception is `keeps_ring`: the last such bootstrap
+        // was skipped, because it would have failed pending client operations.
         if !self.keeps_ring && may_abandon_ring(ctx, replicas) {
             self.bootstrap.add_pending_join(ctx, info, has_ring);
             return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
         }
-        // The flag covers only this admission. If the ring is later lone and empty again, a new bootstrap is tried first.
+        // The flag covers only this admission. If the ring is later lone and empty again, a new bootstrap is
+        // tried first.
         self.keeps_ring = false;
         self.note_if_alone(ctx);
         // Choose the node's position on the hash ring.
         let jitter = ctx.rng.next_u64();
         let position = positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
         info.position = position;
-        // An incarnation is the version of a member's gossiped entry. The node raises it when it changes its own entry. Until
-        // then, 1 marks its join as unconfirmed.
+        // An incarnation is the version of a member's gossiped entry. The node raises it when it changes its
+        // own entry. Until then, 1 marks its join as unconfirmed.
         info.incarnation = 1;
         info.state = MemberState::Alive;
         // The new member holds no replica yet, and starts with this node's layout.
@@ -124,8 +126,8 @@ impl Joining {
         self.bootstrap.send_join_accepted(ctx, from, position);
     }
 
-    /// Answers a node whose release lacks the ring's feature level, without admitting it. Its protocol has no refusal
-    /// for that.
+    /// Answers a node whose release lacks the ring's feature level, without admitting it. Its protocol has no
+    /// refusal for that.
     fn refuse_old_node(&mut self, ctx: &mut Context, node: NodeRef) {
         let is_member = ctx.phase == Phase::Member;
         // The node may repeat its request, and is reported only once.
@@ -134,7 +136,8 @@ impl Joining {
             ctx.emit(Event::OldNodeRefused(node));
         }
         let answer = match self.bootstrap.ring_info(ctx) {
-            // A grant without members serves as the refusal: the node checks the level in it first, and exits with the reason.
+            // A grant without members serves as the refusal: the node checks the level in it first, and exits
+            // with the reason.
             Some(info) if is_member => {
                 let grant = JoinGrant { info, position: 0, members: Vec::new(), founders: Vec::new() };
                 Message::JoinAcceptedWithVersion(
@@ -152,30 +155,33 @@ impl Joining {
         ctx.send(node, answer);
     }
 
-    /// Remembers a node to admit, or to invite with a rejoin probe, as soon as this node is a member of a ring. If the sender
-    /// should bootstrap first, this node also puts off the end of its own probation, to `defer_until`.
+    /// Remembers a node to admit, or to invite with a rejoin probe, as soon as this node is a member of a
+    /// ring. If the sender should bootstrap first, this node also puts off the end of its own probation, to
+    /// `defer_until`.
     ///
-    /// For example, nodes 3 and 7 start together, and each creates a ring and asks the other to join. Node 7 then stays on
-    /// probation, so that node 3 can bootstrap first and invite it.
+    /// For example, nodes 3 and 7 start together, and each creates a ring and asks the other to join. Node 7
+    /// then stays on probation, so that node 3 can bootstrap first and invite it.
     fn remember_pending_join(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
         if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
             return;
         }
         let id = info.node.id;
         let is_new = self.bootstrap.add_pending_join(ctx, info, has_ring);
-        // Of the nodes on probation that ask to join each other, only the lowest id may bootstrap. If several did, each might
-        // admit another node, and their rings could no longer merge. So this node waits only for a sender with a ring and a
-        // lower id.
+        // Of the nodes on probation that ask to join each other, only the lowest id may bootstrap. If several
+        // did, each might admit another node, and their rings could no longer merge. So this node waits only
+        // for a sender with a ring and a lower id.
         if !has_ring || id >= ctx.me.id {
             return;
         }
-        // A probation starts over while a join address has not answered. The sender's may then end later than this node's, if
-        // it was the last to connect to that address. This is assumed if this node is durable or has itself waited in that way.
-        // The sender's requests then still count for `grace` after the regular end of this node's probation.
+        // A probation starts over while a join address has not answered. The sender's may then end later than
+        // this node's, if it was the last to connect to that address. This is assumed if this node is durable
+        // or has itself waited in that way. The sender's requests then still count for `grace` after the
+        // regular end of this node's probation.
         let sender_may_be_late = ctx.me.id.is_durable() || self.seed_states.has_waited;
         let grace = if sender_may_be_late { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
-        // Normally only the first request makes this node wait. A late sender can outlast that wait, so its repeated requests
-        // renew it. The time limit keeps a sender that never bootstraps from delaying this node for ever.
+        // Normally only the first request makes this node wait. A late sender can outlast that wait, so its
+        // repeated requests renew it. The time limit keeps a sender that never bootstraps from delaying this
+        // node for ever.
         if (is_new || sender_may_be_late) && ctx.now < self.probation_until + grace {
             // By then, the other founder must have bootstrapped and probed this node.
             let until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;

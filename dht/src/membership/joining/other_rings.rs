@@ -22,7 +22,8 @@ use ring::{NodeRef, RingId, Time};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A shorter sighting is not reported, because the node of an empty ring that can join this one does so within this time.
+/// A shorter sighting is not reported, because the node of an empty ring that can join this one does so
+/// within this time.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// The most addresses at which another ring is tracked.
 const SIGHTINGS_MAX: usize = 64;
@@ -49,7 +50,8 @@ impl Sighting {
 pub(super) struct Sightings(BTreeMap<SocketAddr, Sighting>);
 
 impl Joining {
-    /// Handles the transport's report on an address. Only `OtherRing` is a sighting, and the other reports are passed on.
+    /// Handles the transport's report on an address. Only `OtherRing` is a sighting, and the other reports
+    /// are passed on.
     pub(crate) fn on_address(&mut self, ctx: &mut Context, addr: SocketAddr, report: AddressReport) {
         match report {
             AddressReport::Vacant => self.record_occupancy(addr, false),
@@ -73,8 +75,8 @@ impl Joining {
         }
     }
 
-    /// Handles a message from this ring that was dropped. Its sender may be retired (removed for good), and have retired this
-    /// node in turn. The two sides are then separate rings.
+    /// Handles a message from this ring that was dropped. Its sender may be retired (removed for good), and
+    /// have retired this node in turn. The two sides are then separate rings.
     pub(crate) fn on_dropped(&mut self, ctx: &mut Context, from: NodeRef, message: &Message) {
         if let (Message::Greeting(greeting), Some(ring)) = (message, ctx.ring)
             && greeting.retired.contains(&ctx.me.id)

@@ -33,12 +33,13 @@ use ring::{NodeId, NodeRef, RingId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// A node that restarts creates (*bootstraps*) its own ring unless a probe reaches it during probation. So each member probes all
-/// addresses in every round, up to this many.
+/// A node that restarts creates (*bootstraps*) its own ring unless a probe reaches it during probation. So
+/// each member probes all addresses in every round, up to this many.
 const PROBES_MAX: usize = 16;
 /// With more addresses, the members share them, so that about this many probe each address in a round.
 const PROBERS_PER_ADDRESS: usize = 4;
-/// Rings with more members than this always share the addresses, so that probes do not overwhelm a member that is only slow.
+/// Rings with more members than this always share the addresses, so that probes do not overwhelm a member
+/// that is only slow.
 const PROBERS_MAX: usize = 16;
 
 /// Whether another ring takes precedence over this node's, provided that this one has no data.
@@ -46,8 +47,8 @@ fn takes_precedence(ctx: &Context, other: &RingInfo) -> bool {
     other.has_data || ctx.ring.is_some_and(|own| own > other.ring)
 }
 
-/// Whether this serving node leaves its ring for `to`. It does only if it knows of no acknowledged write. One that was
-/// acknowledged without this node is on a quorum of other nodes, which stay.
+/// Whether this serving node leaves its ring for `to`. It does only if it knows of no acknowledged write. One
+/// that was acknowledged without this node is on a quorum of other nodes, which stay.
 fn should_switch_ring(ctx: &Context, replicas: &Replicas, to: &RingInfo) -> bool {
     ctx.phase == Phase::Member && takes_precedence(ctx, to) && knows_no_data(ctx, replicas)
 }
@@ -63,7 +64,8 @@ fn probes_per_round(ctx: &mut Context, addresses: usize, probers: usize) -> usiz
 }
 
 impl Joining {
-    /// Handles a rejoin probe. `members` is the size of the sender's ring, but at least 2 if that ring is established.
+    /// Handles a rejoin probe. `members` is the size of the sender's ring, but at least 2 if that ring is
+    /// established.
     pub(crate) fn on_rejoin_probe(
         &mut self,
         ctx: &mut Context,
@@ -73,8 +75,9 @@ impl Joining {
         members: u32,
     ) {
         match ctx.phase {
-            // Addresses are reused, so the probe may be meant for a former node of an unrelated ring. `may_follow_probe` holds if
-            // it comes from a join address, or if no join address seems to be in a ring.
+            // Addresses are reused, so the probe may be meant for a former node of an unrelated ring.
+            // `may_follow_probe` holds if it comes from a join address, or if no join address seems to be in
+            // a ring.
             Phase::Joining if self.may_follow_probe(ctx, from.addr) => self.send_join(ctx, from.addr),
             // `Held` is a member that does not serve yet after an upgrade.
             Phase::Probation | Phase::Held | Phase::Member => {
@@ -97,14 +100,15 @@ impl Joining {
         other: &RingInfo,
         members: u32,
     ) {
-        // Joining nodes are sent to a member that is still running, even if that one does not know the older ring's past.
+        // Joining nodes are sent to a member that is still running, even if that one does not know the older
+        // ring's past.
         if let Some(older) = &mut ctx.yielded_to
             && older.ring == other.ring
         {
             older.member = from;
         }
-        // A ring without data can be created again under a new id, and the new ring lists those that it has replaced. If this
-        // node's ring is among them, there is nothing to compare.
+        // A ring without data can be created again under a new id, and the new ring lists those that it has
+        // replaced. If this node's ring is among them, there is nothing to compare.
         if Bootstrap::is_replaced(ctx, replicas, other) {
             self.bootstrap.add_replaced(&other.replaced);
             self.abandon_ring(ctx, replicas);
@@ -112,15 +116,17 @@ impl Joining {
         }
         let is_other_established = members > 1;
         let is_on_probation = ctx.phase == Phase::Probation;
-        // Whether this node may ask to join the prober's ring, which may be an unrelated one (see `on_rejoin_probe`).
+        // Whether this node may ask to join the prober's ring, which may be an unrelated one (see
+        // `on_rejoin_probe`).
         let may_follow = if is_on_probation {
             self.may_follow_probe(ctx, from.addr)
         } else {
-            // `is_with_seed` says that this node shares a ring with one of its join addresses, as its operator intended. Data in
-            // another ring is no reason to leave that.
+            // `is_with_seed` says that this node shares a ring with one of its join addresses, as its
+            // operator intended. Data in another ring is no reason to leave that.
             !(other.has_data && self.is_with_seed(ctx, from.addr))
         };
-        // A serving node without data follows a ring that takes precedence, unless that is a lone node without data.
+        // A serving node without data follows a ring that takes precedence, unless that is a lone node
+        // without data.
         if may_follow && should_switch_ring(ctx, replicas, other) && (is_other_established || other.has_data)
         {
             return self.request_ring_switch(ctx, from.addr);
@@ -130,7 +136,8 @@ impl Joining {
             if let Some(own) = self.bootstrap.ring_info(ctx) {
                 ctx.send(from, Message::RejoinDenied(own));
             }
-            // A prober that is not established joins this ring when it gets that reply, so the operator needs no report of it.
+            // A prober that is not established joins this ring when it gets that reply, so the operator needs
+            // no report of it.
             if is_other_established {
                 self.report_foreign_ring(ctx, from, other.ring);
             }
@@ -142,11 +149,12 @@ impl Joining {
             // Abandon at once: a ring exists, so even if it stops responding there must be no second one.
             self.abandon_ring(ctx, replicas);
         } else if is_on_probation || is_other_established || takes_precedence(ctx, other) {
-            // This node gives way, but keeps its ring until it is admitted. If it is on probation, `defer_until` extends that, so
-            // that it does not begin to serve meanwhile.
+            // This node gives way, but keeps its ring until it is admitted. If it is on probation,
+            // `defer_until` extends that, so that it does not begin to serve meanwhile.
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         } else {
-            // Both nodes serve an empty ring alone, and this one has the lower id. A probe in return makes the other give way.
+            // Both nodes serve an empty ring alone, and this one has the lower id. A probe in return makes
+            // the other give way.
             let own_members = 1;
             return self.send_rejoin_probe(ctx, from, own_members);
         }
@@ -160,8 +168,8 @@ impl Joining {
     fn on_probe_from_own_ring(&mut self, ctx: &mut Context, from: NodeRef) {
         ctx.members.record_contact(ctx.now, from.id);
         if from.id.is_durable() || ctx.me.id.is_durable() {
-            // A durable node keeps its id across restarts, so either node may have moved. A greeting exchanges their identities
-            // again.
+            // A durable node keeps its id across restarts, so either node may have moved. A greeting
+            // exchanges their identities again.
             greetings::greet_unless_recent(ctx, from);
         }
         if ctx.phase == Phase::Member && ctx.members.get(from.id).is_none() {
@@ -200,7 +208,8 @@ impl Joining {
         self.send_join(ctx, addr);
     }
 
-    /// Remembers that a second ring exists which does not give way, and emits an event for the operator if that is news.
+    /// Remembers that a second ring exists which does not give way, and emits an event for the operator if
+    /// that is news.
     pub(super) fn report_foreign_ring(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
         let before = self.foreign.replace(ForeignRing { ring, by, last_contact: ctx.now });
         if before.is_none_or(|f| f.ring != ring) {
@@ -230,13 +239,13 @@ impl Joining {
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
         addresses.extend(silent.iter().map(|m| m.node.addr));
         addresses.extend(self.seeds.iter().copied());
-        // `first_address` is that of the node that created this ring. It is probed even after a graceful stop, because that
-        // node's settings make it create a ring again when it restarts.
+        // `first_address` is that of the node that created this ring. It is probed even after a graceful
+        // stop, because that node's settings make it create a ring again when it restarts.
         let has_left =
             |addr: &SocketAddr| ctx.members.iter().any(|m| !m.is_in_ring() && m.info.node.addr == *addr);
         addresses.extend(self.bootstrap.first_address().filter(has_left));
-        // While the ring has lost the members at all its join addresses, a node that has left and restarts cannot return through
-        // them, and would end up in a second ring there.
+        // While the ring has lost the members at all its join addresses, a node that has left and restarts
+        // cannot return through them, and would end up in a second ring there.
         let is_lost = |addr: &SocketAddr| has_left(addr) && !live.contains(addr);
         let configured = &self.seed_states.configured;
         if !configured.is_empty() && configured.iter().all(is_lost) {
@@ -252,8 +261,8 @@ impl Joining {
         let silent_neighbours =
             silent.iter().filter(|m| ctx.members.is_monitored(m.node.id)).map(|m| m.node.addr);
         let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
-        // In a large ring, only a node's neighbours monitor it. Few members thus know that it is silent or suspected, so this
-        // node cannot leave those addresses to the others.
+        // In a large ring, only a node's neighbours monitor it. Few members thus know that it is silent or
+        // suspected, so this node cannot leave those addresses to the others.
         let mut chosen: BTreeSet<SocketAddr> = suspects
             .chain(silent_neighbours)
             .filter(|a| addresses.contains(a))
@@ -264,7 +273,8 @@ impl Joining {
         let first = self.probe_cursor % addresses.len();
         self.probe_cursor = first + count;
         chosen.extend(addresses.iter().cycle().skip(first).take(count));
-        // The receiver takes more than one member to mean an established ring, so a lone node with data reports two.
+        // The receiver takes more than one member to mean an established ring, so a lone node with data
+        // reports two.
         let members_min = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
         let members = u32::try_from(live.len().max(members_min)).unwrap_or(u32::MAX);
         for addr in chosen {

@@ -29,8 +29,8 @@ use ring::Time;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// How long a probation lasts after the latest contact with a ring that this node cannot join (invariant 3). A ring probes the
-/// address of a lost member several times within this period, even over a slow link.
+/// How long a probation lasts after the latest contact with a ring that this node cannot join (invariant 3).
+/// A ring probes the address of a lost member several times within this period, even over a slow link.
 const LOCKOUT_QUIET: Duration = Duration::from_secs(5);
 
 /// The latest news from one join address.
@@ -72,8 +72,8 @@ impl SeedStates {
     /// Whether the node at a join address may be in a ring; `None` if nothing is known about it.
     fn may_be_in_ring(&self, ctx: &Context, addr: SocketAddr) -> Option<bool> {
         let is_occupied = self.by_address.get(&addr)?.is_occupied;
-        // Every refusal but `NotReady` comes from a ring. Without a recent refusal, any process that listens there may be in
-        // one.
+        // Every refusal but `NotReady` comes from a ring. Without a recent refusal, any process that listens
+        // there may be in one.
         match self.recent_refusal(ctx, addr) {
             Some(refusal) => Some(refusal != JoinRefusal::NotReady),
             None => is_occupied,
@@ -107,13 +107,15 @@ impl Joining {
         }
     }
 
-    /// Whether a node that is not a member yet may accept the rejoin probe from the address `prober`, and ask to join its ring.
-    /// It may if `prober` is a join address, or if no configured address is in a ring (invariant 1).
+    /// Whether a node that is not a member yet may accept the rejoin probe from the address `prober`, and ask
+    /// to join its ring. It may if `prober` is a join address, or if no configured address is in a ring
+    /// (invariant 1).
     pub(super) fn may_follow_probe(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let states = &self.seed_states;
         let has_waited_enough =
             states.asked_since.is_some_and(|at| ctx.now.since(at) >= probation_period(ctx));
-        // An address of which nothing is known may be in a ring, but it delays this node by one probation at most.
+        // An address of which nothing is known may be in a ring, but it delays this node by one probation at
+        // most.
         let is_in_no_ring = |addr: &SocketAddr| match states.may_be_in_ring(ctx, *addr) {
             Some(may_be_in_ring) => !may_be_in_ring,
             None => has_waited_enough,
@@ -121,11 +123,12 @@ impl Joining {
         self.seeds.contains(&prober) || states.configured.iter().all(is_in_no_ring)
     }
 
-    /// Whether this member is in the ring that `--join` has sent it to, and so stays there although a ring with data invites it
-    /// from the address `prober`.
+    /// Whether this member is in the ring that `--join` has sent it to, and so stays there although a ring
+    /// with data invites it from the address `prober`.
     ///
-    /// For example, C has `--join A`, and is in a ring with A, which is alive. C ignores an invitation from X. It would not if X
-    /// were in its `--join` too, or if C itself were: then C may have bootstrapped its ring, and the other one may be the real one.
+    /// For example, C has `--join A`, and is in a ring with A, which is alive. C ignores an invitation from
+    /// X. It would not if X were in its `--join` too, or if C itself were: then C may have bootstrapped its
+    /// ring, and the other one may be the real one.
     pub(super) fn is_with_seed(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let SeedStates { configured, may_bootstrap, .. } = &self.seed_states;
         let mut members = ctx.members.iter().map(|m| m.info.node);
@@ -134,7 +137,8 @@ impl Joining {
             && members.any(|n| configured.contains(&n.addr) && ctx.member(n.id).is_live())
     }
 
-    /// Extends the probation, because a ring was just in contact whose release or security settings do not match (invariant 3).
+    /// Extends the probation, because a ring was just in contact whose release or security settings do not
+    /// match (invariant 3).
     pub(super) fn on_locked_out(&mut self, ctx: &Context) {
         if ctx.phase == Phase::Probation {
             // The probation ends at the later of `probation_until` and `defer_until`.
@@ -142,14 +146,16 @@ impl Joining {
         }
     }
 
-    /// Starts the probation over while a join address or a former member may be in a ring, and reports those addresses.
+    /// Starts the probation over while a join address or a former member may be in a ring, and reports those
+    /// addresses.
     pub(super) fn wait_for_seeds(&mut self, ctx: &mut Context) {
         let states = &mut self.seed_states;
         let is_durable = ctx.me.id.is_durable();
         let is_awaited = |addr: &SocketAddr| {
             let is_occupied = states.by_address.get(addr).is_some_and(|s| s.is_occupied == Some(true));
-            // Every address counts, with one exception: a node without a data directory (not *durable*) ignores a learned
-            // address at which no process listens. That address had only an empty ring of one node, which ended with its process.
+            // Every address counts, with one exception: a node without a data directory (not *durable*)
+            // ignores a learned address at which no process listens. That address had only an empty ring of
+            // one node, which ended with its process.
             let must_answer = is_durable || is_occupied || states.configured.contains(addr);
             // Invariant 2. Only `NotReady` says that an address has no ring with data.
             must_answer && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)

@@ -33,8 +33,8 @@ use ring::{NodeRef, RingId};
 use store::first_version::VersionScale;
 use store::restore::RestoreState;
 
-/// When the network heals, a node that has been waiting to join can reach the founder sooner than the older ring does. So a
-/// founder still counts as alone for this long.
+/// When the network heals, a node that has been waiting to join can reach the founder sooner than the older
+/// ring does. So a founder still counts as alone for this long.
 const ALONE_GRACE: Duration = Duration::from_secs(30);
 
 /// Whether no other node can be serving this node's ring.
@@ -55,7 +55,8 @@ fn is_deliberate(replicas: &Replicas) -> bool {
         .any(|p| !matches!(p.records.restore_state(), RestoreState::None | RestoreState::Standby(_)))
 }
 
-/// The Unix time at which a ring with this first version was created. Versions of different scales cannot be compared directly.
+/// The Unix time at which a ring with this first version was created. Versions of different scales cannot be
+/// compared directly.
 fn created_ms(first_version: paxos::Index) -> u64 {
     let scale = VersionScale::of(first_version);
     // A binary search for the latest time whose version is not higher.
@@ -71,7 +72,8 @@ fn tell(ctx: &mut Context, to: NodeRef, OlderRing { ring, member, first_version 
     }
 }
 
-/// Tells a member of `ring` that the older ring was dissolved in its favour. The message names the receiver and its own ring.
+/// Tells a member of `ring` that the older ring was dissolved in its favour. The message names the receiver
+/// and its own ring.
 pub(crate) fn withdraw_claim(ctx: &mut Context, to: NodeRef, ring: RingId) {
     tell(ctx, to, OlderRing { ring, member: to, first_version: 0 });
 }
@@ -107,7 +109,8 @@ impl Joining {
         }
     }
 
-    /// Handles `OlderRing`, which comes from that ring, from this ring's founder, or from a node that this one has asked to join.
+    /// Handles `OlderRing`, which comes from that ring, from this ring's founder, or from a node that this
+    /// one has asked to join.
     pub(crate) fn on_older_ring(
         &mut self,
         ctx: &mut Context,
@@ -170,7 +173,8 @@ impl Joining {
         }
         // This compares the address too, which a durable node may have changed.
         let is_founder = self.bootstrap.founders().first().is_some_and(|(_, founder)| *founder == ctx.me);
-        // The other ring's member may have used this address between two boots of a durable node. Only the clocks can tell.
+        // The other ring's member may have used this address between two boots of a durable node. Only the
+        // clocks can tell.
         let is_younger =
             !ctx.me.id.is_durable() || created_ms(older.first_version) <= created_ms(ctx.first_version);
         let was_alone = self.alone_at.is_some_and(|at| ctx.now.since(at) < ALONE_GRACE);

@@ -39,7 +39,8 @@ impl Gaps {
         self.pairs.is_empty()
     }
 
-    /// Whether the gaps alone cost these members their quorum: a majority stays, but no leader would reach one.
+    /// Whether the gaps alone cost these members their quorum: a majority stays, but no leader would reach
+    /// one.
     pub(super) fn divide(&self, members: &[NodeRef], staying: &BTreeSet<NodeId>) -> bool {
         let voters = || members.iter().map(|n| n.id).filter(|id| staying.contains(id));
         let is_majority = |count: usize| count > members.len() / 2;

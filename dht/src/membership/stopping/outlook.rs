@@ -90,21 +90,25 @@ impl Outlook {
         if self.has_relief() { StopReason::NotNeeded } else { StopReason::TooFewMembers }
     }
 
-    /// Whether a partition would lose its quorum or its last copy with this node, and the other members could relieve it.
+    /// Whether a partition would lose its quorum or its last copy with this node, and the other members could
+    /// relieve it.
     pub(super) fn needs_this_node(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
         let keeps_quorum = has_majority_among(p, |id| self.is_reliable(ctx, survey, p, id));
-        // After a change of members, a partition also needs this node until the new ones have decided an entry.
+        // After a change of members, a partition also needs this node until the new ones have decided an
+        // entry.
         if keeps_quorum && is_established(p) {
             return false;
         }
-        // Waiting helps if there are enough nodes to move the replicas to. With fewer, it still helps a partition in which the
-        // relief is a majority of the members already: those members only have to answer or catch up.
+        // Waiting helps if there are enough nodes to move the replicas to. With fewer, it still helps a
+        // partition in which the relief is a majority of the members already: those members only have to
+        // answer or catch up.
         let could_be_relieved = self.has_relief() || has_majority_among(p, |id| self.relief.contains(&id));
         // A partition that can never decide again cannot replace this node, so waiting would not help it.
         could_be_relieved && self.may_decide(ctx, p)
     }
 
-    /// Whether some partition needs this node as a relay between its members. It need not have a replica here.
+    /// Whether some partition needs this node as a relay between its members. It need not have a replica
+    /// here.
     pub(super) fn needs_relay(&self, ctx: &Context, replicas: &Replicas) -> bool {
         if self.gaps.is_empty() {
             return false;
@@ -116,37 +120,40 @@ impl Outlook {
         })
     }
 
-    /// Whether the staying voters are a majority of a partition, but would be cut off from each other by this node's exit.
+    /// Whether the staying voters are a majority of a partition, but would be cut off from each other by this
+    /// node's exit.
     fn is_divided(&self, p: &Partition) -> bool {
         let divides = |members: &[NodeRef]| self.gaps.divide(members, &self.staying_voters);
         divides(&p.log.members().nodes) || proposed_members(p).is_some_and(divides)
     }
 
-    /// Whether a partition can count on a member's vote after this node's exit: the member stays, and has confirmed its
-    /// replica.
+    /// Whether a partition can count on a member's vote after this node's exit: the member stays, and has
+    /// confirmed its replica.
     fn is_reliable(&self, ctx: &Context, survey: &Survey, p: &Partition, id: NodeId) -> bool {
         if !self.staying_voters.contains(&id) {
             return false;
         }
-        // Invariant 2. A member that is up to date has acknowledged this node's latest state, which includes its stop.
+        // Invariant 2. A member that is up to date has acknowledged this node's latest state, which includes
+        // its stop.
         if ctx.me.id.is_durable() && !ctx.peers.is_up_to_date(id) {
             return false;
         }
-        // The survey covers only the partitions of which this node is a member. If this node has a replica without being a
-        // member, it assumes that the members have theirs.
+        // The survey covers only the partitions of which this node is a member. If this node has a replica
+        // without being a member, it assumes that the members have theirs.
         !p.log.is_member(&ctx.process) || survey.has_replica(id, p.id)
     }
 
-    /// Whether all partitions that need this node do so only because no other node has room for them. Waiting is then of no
-    /// use, and they can survive with fewer members instead.
+    /// Whether all partitions that need this node do so only because no other node has room for them. Waiting
+    /// is then of no use, and they can survive with fewer members instead.
     pub(super) fn lacks_only_room(&self, ctx: &Context, survey: &Survey, replicas: &Replicas) -> bool {
         let mut needing = replicas.iter().filter(|p| self.needs_this_node(ctx, survey, p));
         !self.needs_relay(ctx, replicas)
             && needing.all(|p| self.can_shrink(ctx, survey, p) && self.has_no_room_to_grow(ctx, p))
     }
 
-    /// Whether a partition could survive by dropping members: it has a reliable one, and all others still vote but are about to
-    /// exit. For example, in {A, B, D} of the table above, D is reliable, and A and B can be dropped one after the other.
+    /// Whether a partition could survive by dropping members: it has a reliable one, and all others still
+    /// vote but are about to exit. For example, in {A, B, D} of the table above, D is reliable, and A and B
+    /// can be dropped one after the other.
     fn can_shrink(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
         let is_reliable = |n: &NodeRef| self.is_reliable(ctx, survey, p, n.id);
         let votes_until_exit = |n: &NodeRef| {
@@ -162,8 +169,9 @@ impl Outlook {
         candidates.peek().is_some() && candidates.all(|id| is_short_of_room(ctx, *id, p))
     }
 
-    /// Whether this node should stay so that an operator can salvage a partition by a forced recovery: the partition has lost
-    /// its quorum for good, and its data would end with the stopping nodes although other nodes stay.
+    /// Whether this node should stay so that an operator can salvage a partition by a forced recovery: the
+    /// partition has lost its quorum for good, and its data would end with the stopping nodes although other
+    /// nodes stay.
     pub(super) fn awaits_salvage(&self, ctx: &Context, p: &Partition) -> bool {
         let keeps_copy = |n: &NodeRef| self.relief.contains(&n.id) || has_stopped_with_disk(ctx, n.id);
         self.has_relief()
@@ -173,8 +181,9 @@ impl Outlook {
             && !p.records.is_empty()
     }
 
-    /// Whether this durable node can exit only after a partition has got new members: too few of the present ones stay, and
-    /// there are other nodes to add. A partition that only waits for an answer, a snapshot or an election needs none.
+    /// Whether this durable node can exit only after a partition has got new members: too few of the present
+    /// ones stay, and there are other nodes to add. A partition that only waits for an answer, a snapshot or
+    /// an election needs none.
     pub(super) fn calls_for_replacement(&self, ctx: &Context, p: &Partition) -> bool {
         self.has_relief()
             && self.lacks_staying_quorum(p)
@@ -182,12 +191,14 @@ impl Outlook {
             && self.relief.iter().any(|id| !p.log.members().contains(*id))
     }
 
-    /// Whether the staying voters are no quorum of a partition by themselves, now or after a pending reconfiguration.
+    /// Whether the staying voters are no quorum of a partition by themselves, now or after a pending
+    /// reconfiguration.
     pub(super) fn lacks_staying_quorum(&self, p: &Partition) -> bool {
         !has_majority_among(p, |id| self.staying_voters.contains(&id)) || self.is_divided(p)
     }
 
-    /// Whether a partition may still get a quorum, and so change its members. It cannot if too many of them will never vote.
+    /// Whether a partition may still get a quorum, and so change its members. It cannot if too many of them
+    /// will never vote.
     fn may_decide(&self, ctx: &Context, p: &Partition) -> bool {
         p.log.has_quorum(&ctx.process, |id| id == ctx.me.id || self.possible_voters.contains(&id))
     }
@@ -215,28 +226,32 @@ fn relief_min(ctx: &Context, possible_voters: &BTreeSet<NodeId>) -> usize {
         // A partition of memory-only nodes can shrink to one member.
         1
     } else if possible_voters.iter().any(|id| id.kind() == NodeKind::Memory) {
-        // The ring is mixed. Unless a durable node stays for each copy, the placement would move replicas from disk to
-        // memory-only nodes.
+        // The ring is mixed. Unless a durable node stays for each copy, the placement would move replicas
+        // from disk to memory-only nodes.
         ctx.copies()
     } else {
-        // All nodes are durable. A stopped one stays a member if there is no node to replace it, so the others only have to be
-        // a majority without it.
+        // All nodes are durable. A stopped one stays a member if there is no node to replace it, so the
+        // others only have to be a majority without it.
         ctx.copies() / 2 + 1
     }
 }
 
-/// Whether every partition would have a quorum after this node's exit, at the latest when its stopped durable members return.
+/// Whether every partition would have a quorum after this node's exit, at the latest when its stopped durable
+/// members return.
 pub(super) fn is_exit_safe(ctx: &Context, replicas: &Replicas) -> bool {
     count_without_quorum(ctx, replicas, |id| votes_after_exit(ctx, id) || has_stopped_with_disk(ctx, id)) == 0
 }
 
-/// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go on voting.
+/// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go
+/// on voting.
 fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeId) -> bool) -> usize {
-    // `ctx.process` has this node's identity and the nodes that are proved dead, from which the log computes its quorums.
+    // `ctx.process` has this node's identity and the nodes that are proved dead, from which the log computes
+    // its quorums.
     let mut survivors_view = ctx.process.clone();
     if !ctx.me.id.is_durable() {
-        // A memory-only node announces its exit, so the survivors will count it as proved dead. Their view is imitated here by
-        // a copy that belongs to no real node (`NodeId::ANY`), in which this node can be marked as dead like any other.
+        // A memory-only node announces its exit, so the survivors will count it as proved dead. Their view is
+        // imitated here by a copy that belongs to no real node (`NodeId::ANY`), in which this node can be
+        // marked as dead like any other.
         survivors_view.me.id = NodeId::ANY;
         survivors_view.prove_dead(ctx.me.id);
     }
@@ -244,9 +259,9 @@ fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeI
     held.filter(|p| !p.log.has_quorum(&survivors_view, &votes)).count()
 }
 
-/// Whether a member can be expected to vote right after this node's exit. A durable member that is stopping cannot. A
-/// memory-only member that is leaving can, although it is no staying voter: such nodes exit one at a time, and the partition
-/// drops each before the next.
+/// Whether a member can be expected to vote right after this node's exit. A durable member that is stopping
+/// cannot. A memory-only member that is leaving can, although it is no staying voter: such nodes exit one at
+/// a time, and the partition drops each before the next.
 fn votes_after_exit(ctx: &Context, id: NodeId) -> bool {
     id != ctx.me.id && ctx.member(id).is_live() && !ctx.is_stopping(id)
 }
@@ -268,9 +283,9 @@ fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
         // Unlike a proved death, this is only the failure detector's verdict, so the member may still return.
         MemberState::Dead => {
             let was_long_gone = signal_at.since(m.since) >= GONE_AFTER;
-            // Durable nodes exchange a handshake, the *greeting*, after a start. So an ungreeted member has been down since
-            // this node started. Suppose that a whole cluster is shut down, and one node is started and stopped again. It must
-            // not wait for the others.
+            // Durable nodes exchange a handshake, the *greeting*, after a start. So an ungreeted member has
+            // been down since this node started. Suppose that a whole cluster is shut down, and one node is
+            // started and stopped again. It must not wait for the others.
             let was_never_seen = ctx.me.id.is_durable() && ctx.is_ungreeted(id);
             was_long_gone || was_never_seen
         }
@@ -283,8 +298,9 @@ fn has_announced_stop(ctx: &Context, m: &Member) -> bool {
     m.info.state == MemberState::Leaving || m.was_leaving || ctx.is_stopping(id)
 }
 
-/// Whether the members that `counts` accepts are a majority, both now and after a pending reconfiguration. That is stricter
-/// than the log's `has_quorum`, which also accepts half of the members if the other half is proved dead.
+/// Whether the members that `counts` accepts are a majority, both now and after a pending reconfiguration.
+/// That is stricter than the log's `has_quorum`, which also accepts half of the members if the other half is
+/// proved dead.
 fn has_majority_among(p: &Partition, counts: impl Fn(NodeId) -> bool) -> bool {
     let has_majority = |nodes: &[NodeRef]| nodes.iter().filter(|n| counts(n.id)).count() > nodes.len() / 2;
     has_majority(&p.log.members().nodes) && proposed_members(p).is_none_or(has_majority)
@@ -300,7 +316,8 @@ pub(super) fn proposed_members(p: &Partition) -> Option<&[NodeRef]> {
     })
 }
 
-/// Whether the present members have decided an entry. Until then, only stopping nodes may know who the members are.
+/// Whether the present members have decided an entry. Until then, only stopping nodes may know who the
+/// members are.
 pub(super) fn is_established(p: &Partition) -> bool {
     p.log.is_established()
 }

@@ -31,8 +31,9 @@ impl Survey {
         Survey { check_id: ctx.next_id(), ..Survey::default() }
     }
 
-    /// Asks the members again if that is due, because replicas move while this node hands over its partitions. Members that are
-    /// down or leaving are not asked, since the partitions cannot rely on them anyway.
+    /// Asks the members again if that is due, because replicas move while this node hands over its
+    /// partitions. Members that are down or leaving are not asked, since the partitions cannot rely on them
+    /// anyway.
     pub(super) fn refresh(&mut self, ctx: &mut Context, replicas: &Replicas) {
         if self.next_round > ctx.now {
             return;
@@ -47,8 +48,8 @@ impl Survey {
         }
     }
 
-    /// Records a member's reply. `votes_ends` has each shared partition with the end of the member's votes, which is not needed
-    /// here.
+    /// Records a member's reply. `votes_ends` has each shared partition with the end of the member's votes,
+    /// which is not needed here.
     pub(super) fn on_reply(&mut self, from: NodeId, check_id: u64, votes_ends: &[(PartitionId, Index)]) {
         if check_id == self.check_id {
             self.shared.insert(from, votes_ends.iter().map(|(id, _)| *id).collect());

@@ -163,8 +163,8 @@ impl Reader {
         }
     }
 
-    /// The unread ranks of some keys in the order of the scan, or `None` if that takes too long. Adds the work to
-    /// `work_bytes`.
+    /// The unread ranks of some keys in the order of the scan, or `None` if that takes too long. Adds the
+    /// work to `work_bytes`.
     fn rank_all<'k>(
         &self,
         slice: &Slice<'_>,
@@ -206,7 +206,8 @@ impl Reader {
         let Some(ranked) = self.rank_all(slice, state, field, &unlisted, &mut overhead_bytes) else {
             return false;
         };
-        // Each slice ranks those keys again, so it gets as much else done, and is charged for them afterwards.
+        // Each slice ranks those keys again, so it gets as much else done, and is charged for them
+        // afterwards.
         let work_before = slice.work_left;
         slice.work_left = work_before.max(overhead_bytes);
         let listed = in_order(index.ranked(terms, self.scan.unread()), self.scan.is_reversed);
@@ -215,7 +216,8 @@ impl Reader {
         has_moved
     }
 
-    /// Visits the terms and keys that an index has `listed`, and the unlisted keys with their ranks, in one order.
+    /// Visits the terms and keys that an index has `listed`, and the unlisted keys with their ranks, in one
+    /// order.
     fn merge_ranks<'k>(
         &mut self,
         slice: &mut Slice<'_>,

@@ -92,7 +92,8 @@ impl Reader {
         }
     }
 
-    /// Whether the last folder is one too many. A page is full only then, so that it ends between two folders.
+    /// Whether the last folder is one too many. A page is full only then, so that it ends between two
+    /// folders.
     pub(super) fn has_excess_folder(&self) -> bool {
         let (folders, budget) = (to_u64(self.page.folders.len()), self.scan.budget);
         folders > 1 && (folders > budget.keys_max || self.page_bytes > budget.bytes_max)

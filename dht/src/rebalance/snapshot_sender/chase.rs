@@ -12,7 +12,8 @@
 
 use crate::partition::Partition;
 
-/// The bytes of the chunks that a transfer has built, and of the entries that its partition has applied, since some moment.
+/// The bytes of the chunks that a transfer has built, and of the entries that its partition has applied,
+/// since some moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Chase {
     built_bytes: usize,
@@ -33,14 +34,14 @@ impl Chase {
         p.applied_bytes.saturating_sub(self.applied_before)
     }
 
-    /// Whether more was built than the snapshot's size at the start, `initial_bytes`, and ordinary puts can explain. A put adds
-    /// at most twice its logged size: once as the value, and once in the key's history.
+    /// Whether more was built than the snapshot's size at the start, `initial_bytes`, and ordinary puts can
+    /// explain. A put adds at most twice its logged size: once as the value, and once in the key's history.
     pub(super) fn is_amplified(&self, p: &Partition, initial_bytes: usize) -> bool {
         self.built_bytes > initial_bytes + 2 * self.logged_bytes(p)
     }
 
-    /// Whether the link has carried more than the log would have needed, with a margin of an eighth. Otherwise building ahead
-    /// is useless, because the receiver could never catch up from the log.
+    /// Whether the link has carried more than the log would have needed, with a margin of an eighth.
+    /// Otherwise building ahead is useless, because the receiver could never catch up from the log.
     pub(super) fn is_link_faster_than_log(&self, p: &Partition) -> bool {
         self.built_bytes / 8 * 7 > self.logged_bytes(p)
     }

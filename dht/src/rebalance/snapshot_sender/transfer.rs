@@ -38,11 +38,13 @@ use store::SnapshotChunk;
 
 /// The remainder is measured at intervals of this many times `snapshot_timeout`.
 const MEASURE_TIMEOUTS: u32 = 3;
-/// A remainder of more keys is estimated from the partition's growth, because visiting them would stall the node.
+/// A remainder of more keys is estimated from the partition's growth, because visiting them would stall the
+/// node.
 const MEASURED_KEYS_MAX: usize = 100_000;
 /// A transfer that breaks off with this much unacknowledged is too expensive to repeat at once.
 const EXPENSIVE_BYTES: usize = 1 << 20;
-/// A transfer is outrun if its remainder has not shrunk in this many measurements. A single burst of writes is no reason.
+/// A transfer is outrun if its remainder has not shrunk in this many measurements. A single burst of writes
+/// is no reason.
 const MEASUREMENTS_WITHOUT_PROGRESS_MAX: u32 = 3;
 /// The chunks that a transfer builds ahead in one step of the event loop.
 const AHEAD_CHUNKS_MAX: usize = 16;
@@ -60,8 +62,9 @@ pub(super) enum TransferFault {
     Outrun,
 }
 
-/// The stream of snapshot messages to one node. A message's *position* is the number of bytes in the stream up to its end.
-/// Positions tell which of two messages was sent first, also across transfers, and whether a message has left this node.
+/// The stream of snapshot messages to one node. A message's *position* is the number of bytes in the stream
+/// up to its end. Positions tell which of two messages was sent first, also across transfers, and whether a
+/// message has left this node.
 #[derive(Debug)]
 pub(super) struct SnapshotLane {
     /// The receiver.
@@ -75,7 +78,8 @@ pub(super) struct SnapshotLane {
     /// The size of the chunks that were acknowledged, and of those that await their ack.
     pub(super) acked_bytes: usize,
     pub(super) unacked_bytes: usize,
-    /// The part of the window that the unacknowledged chunks take. It can be less than their size (see `add_unacked_chunk`).
+    /// The part of the window that the unacknowledged chunks take. It can be less than their size (see
+    /// `add_unacked_chunk`).
     pub(super) window_used_bytes: usize,
     /// The size of the chunks that were built ahead, and are not sent yet.
     pub(super) ahead_bytes: usize,
@@ -105,8 +109,8 @@ impl SnapshotLane {
         self.position
     }
 
-    /// Whether the message that ends at `position` is still in this node's send queue. The queue has the last bytes of the stream,
-    /// so that is the case if it is longer than all that was sent after the message.
+    /// Whether the message that ends at `position` is still in this node's send queue. The queue has the last
+    /// bytes of the stream, so that is the case if it is longer than all that was sent after the message.
     fn is_queued(&self, ctx: &Context, position: usize) -> bool {
         self.position - position < ctx.links.backlog_bytes(self.to.id, Class::Snapshot)
     }
@@ -131,7 +135,8 @@ struct UnackedChunk {
 struct Probe {
     /// When it was last sent.
     sent_at: Time,
-    /// The number of chunks that preceded its first transmission. Without a loss, its answer acknowledges all of them.
+    /// The number of chunks that preceded its first transmission. Without a loss, its answer acknowledges all
+    /// of them.
     chunks_before: u32,
 }
 
@@ -140,7 +145,8 @@ struct Probe {
 struct RemainderSample {
     at: Time,
     bytes: usize,
-    /// The smallest remainder so far. Only a new minimum counts as progress, or a fluctuating remainder would seem to shrink.
+    /// The smallest remainder so far. Only a new minimum counts as progress, or a fluctuating remainder would
+    /// seem to shrink.
     least_bytes: usize,
     /// The measurements in a row that have found no new minimum.
     times_above_least: u32,
@@ -158,8 +164,8 @@ pub(super) struct OutgoingTransfer {
     partition: PartitionId,
     pub(super) began: Time,
     pub(super) purpose: Purpose,
-    /// Whether the first chunk is preceded by a `LastCopy` message, which tells the receiver that the data would be lost
-    /// without this transfer.
+    /// Whether the first chunk is preceded by a `LastCopy` message, which tells the receiver that the data
+    /// would be lost without this transfer.
     announces_last_copy: bool,
 
     // The chunks that are built.
@@ -173,8 +179,8 @@ pub(super) struct OutgoingTransfer {
     chase: Chase,
     /// An upper bound of the snapshot's size when it began.
     initial_bytes: usize,
-    /// The log's index and members when the final chunk was built, which are sent with that chunk. `None` means that there are
-    /// further chunks to build.
+    /// The log's index and members when the final chunk was built, which are sent with that chunk. `None`
+    /// means that there are further chunks to build.
     log_snapshot: Option<LogSnapshot>,
 
     // Acknowledgements and losses.
@@ -182,7 +188,8 @@ pub(super) struct OutgoingTransfer {
     acked: u32,
     /// The number of the next chunk to send. A loss moves it back to `acked`.
     next_to_send: u32,
-    /// After a loss, one chunk has to arrive before others follow, since the receiver may still be dropping them.
+    /// After a loss, one chunk has to arrive before others follow, since the receiver may still be dropping
+    /// them.
     is_recovering: bool,
     /// The position of this transfer's last message in the lane.
     last_position: usize,
@@ -206,7 +213,8 @@ impl OutgoingTransfer {
             partition: p.id,
             began: ctx.now,
             purpose,
-            // `FIRST_COPY` means that the receiver is a learner, and that no other copy stays in the ring or is on its way.
+            // `FIRST_COPY` means that the receiver is a learner, and that no other copy stays in the ring or
+            // is on its way.
             announces_last_copy: purpose == Purpose::FIRST_COPY && is_last_copy(ctx, p),
             unacked: VecDeque::new(),
             builds_ahead: false,
@@ -267,7 +275,8 @@ impl OutgoingTransfer {
 
     /// Whether it has a chunk to send now. `may_build` says whether the window has room for a new one.
     pub(super) fn can_send(&self, may_build: bool) -> bool {
-        // New chunks wait for a probe's answer. If that shows a loss, the receiver would have dropped them too.
+        // New chunks wait for a probe's answer. If that shows a loss, the receiver would have dropped them
+        // too.
         let may_have_loss = self.probe.is_some() && !self.unacked.is_empty();
         let awaits_repeated_chunk = self.is_recovering && self.next_to_send != self.acked;
         if awaits_repeated_chunk {
@@ -287,7 +296,8 @@ impl OutgoingTransfer {
             self.add_unacked_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
         }
         let partition = self.partition;
-        // The notice precedes the first chunk whenever that is sent, because the two may have been lost together.
+        // The notice precedes the first chunk whenever that is sent, because the two may have been lost
+        // together.
         if self.announces_last_copy && self.next_to_send == 0 {
             lane.send(ctx, Message::LastCopy { partition });
         }
@@ -316,8 +326,8 @@ impl OutgoingTransfer {
         p: &mut Partition,
         to: NodeRef,
     ) -> Option<(SnapshotChunk, usize)> {
-        // A receiver that has got `LastCopy`, or has asked for the snapshot, waits only briefly for the first chunk. A snapshot
-        // of several chunks therefore opens with an empty one, which arrives in time.
+        // A receiver that has got `LastCopy`, or has asked for the snapshot, waits only briefly for the first
+        // chunk. A snapshot of several chunks therefore opens with an empty one, which arrives in time.
         let is_opening = self.next_to_send == 0
             && !self.builds_ahead
             && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
@@ -327,8 +337,9 @@ impl OutgoingTransfer {
         self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
         self.chase.on_built(size_bytes);
         self.last_sample.chase_since.on_built(size_bytes);
-        // The transfer also builds ahead if its chunks are larger than the initial data and the logged writes can explain. That
-        // happens if small writes, such as changes of a TTL, keep making it send large values again.
+        // The transfer also builds ahead if its chunks are larger than the initial data and the logged writes
+        // can explain. That happens if small writes, such as changes of a TTL, keep making it send large
+        // values again.
         self.builds_ahead |= self.chase.is_amplified(p, self.initial_bytes);
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
@@ -339,7 +350,8 @@ impl OutgoingTransfer {
         Some((chunk, size_bytes))
     }
 
-    /// If this transfer builds ahead, builds further chunks until they fill `room_bytes` of memory. Returns the unused room.
+    /// If this transfer builds ahead, builds further chunks until they fill `room_bytes` of memory. Returns
+    /// the unused room.
     pub(super) fn build_ahead(
         &mut self,
         ctx: &Context,
@@ -368,7 +380,8 @@ impl OutgoingTransfer {
         !self.ahead.is_empty()
     }
 
-    /// Adds the next new chunk to `unacked`, and charges it to the lane's window. `None` if the replica or its snapshot is gone.
+    /// Adds the next new chunk to `unacked`, and charges it to the lane's window. `None` if the replica or
+    /// its snapshot is gone.
     fn add_unacked_chunk(
         &mut self,
         ctx: &Context,
@@ -383,8 +396,8 @@ impl OutgoingTransfer {
             }
             None => self.build_chunk(ctx, p, lane.to)?,
         };
-        // `write_credit_bytes` is set only while writes are throttled, and is what they may still write. They get half of each
-        // chunk's size, so that the remainder shrinks.
+        // `write_credit_bytes` is set only while writes are throttled, and is what they may still write. They
+        // get half of each chunk's size, so that the remainder shrinks.
         p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
         lane.unacked_bytes += size_bytes;
         // No chunk takes the whole window, so that the link is busy while the receiver stores a large one.
@@ -402,8 +415,8 @@ impl OutgoingTransfer {
         lane: &mut SnapshotLane,
     ) -> Result<(), TransferFault> {
         if chunks == 0 && self.acked > 0 && self.probe.is_some() {
-            // The receiver had acknowledged chunks, and now answers a probe with none, so it has dropped this transfer. The
-            // acknowledged chunks are freed, and cannot be sent again.
+            // The receiver had acknowledged chunks, and now answers a probe with none, so it has dropped this
+            // transfer. The acknowledged chunks are freed, and cannot be sent again.
             return Err(TransferFault::Interrupted);
         } else if chunks < self.acked {
             // An old ack has arrived late.
@@ -412,13 +425,14 @@ impl OutgoingTransfer {
         let now = ctx.now;
         self.silent_since = now;
         let probe = self.probe.take();
-        // The probe travelled behind the chunks. If its answer acknowledges nothing new, the first of them is lost.
+        // The probe travelled behind the chunks. If its answer acknowledges nothing new, the first of them is
+        // lost.
         let has_found_loss = probe.is_some_and(|probe| chunks == self.acked && chunks < probe.chunks_before);
         if has_found_loss {
             let is_first_lost_again = chunks == 0 && self.is_recovering;
             if is_first_lost_again && now.since(self.began) >= silence_max(ctx, lane.to.id) {
-                // The receiver answers probes, but has never taken chunk 0. It is probably refusing the snapshot, and its
-                // refusals are lost. Only a transfer of a newer snapshot can help.
+                // The receiver answers probes, but has never taken chunk 0. It is probably refusing the
+                // snapshot, and its refusals are lost. Only a transfer of a newer snapshot can help.
                 return Err(TransferFault::Interrupted);
             }
             self.next_to_send = chunks;
@@ -445,7 +459,8 @@ impl OutgoingTransfer {
     ) -> Result<(), TransferFault> {
         let to = lane.to.id;
         let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
-        // A transfer to a learner that is no longer needed is cancelled, unless all its chunks are sent already.
+        // A transfer to a learner that is no longer needed is cancelled, unless all its chunks are sent
+        // already.
         let is_for_learner = self.purpose != Purpose::CatchUp;
         if ctx.member(to).is_gone()
             || (is_for_learner && self.has_new_chunk() && is_learner_obsolete(ctx, p, to))
@@ -456,8 +471,8 @@ impl OutgoingTransfer {
         self.check_silence(ctx, lane)
     }
 
-    /// Gives up after a long silence, and probes after a short one. While other transfers take up the lane, these probes also
-    /// keep the receiver from dropping this one.
+    /// Gives up after a long silence, and probes after a short one. While other transfers take up the lane,
+    /// these probes also keep the receiver from dropping this one.
     fn check_silence(&mut self, ctx: &mut Context, lane: &mut SnapshotLane) -> Result<(), TransferFault> {
         let (now, to) = (ctx.now, lane.to.id);
         self.excuse_silence(ctx, lane);
@@ -502,12 +517,13 @@ impl OutgoingTransfer {
         self.last_position = lane.send(ctx, probe);
     }
 
-    /// Measures the remainder when that is due. If it has not shrunk, the transfer builds ahead, throttles the writes, or fails
-    /// as outrun.
+    /// Measures the remainder when that is due. If it has not shrunk, the transfer builds ahead, throttles
+    /// the writes, or fails as outrun.
     fn check_remainder(&mut self, ctx: &Context, p: &mut Partition) -> Result<(), TransferFault> {
         let last = self.last_sample;
         let is_due = ctx.now.since(last.at) >= ctx.config.snapshot_timeout * MEASURE_TIMEOUTS;
-        // If no chunk was built since the last sample, one large chunk may be on its way, and a new sample would say nothing.
+        // If no chunk was built since the last sample, one large chunk may be on its way, and a new sample
+        // would say nothing.
         let has_built_nothing = self.unbuilt_bytes == last.bytes && last.bytes > 0;
         if !is_due || has_built_nothing {
             return Ok(());
@@ -546,7 +562,8 @@ impl OutgoingTransfer {
     }
 }
 
-/// Whether a learner no longer needs its snapshot: another node leads, or the learner is no longer meant to hold the partition.
+/// Whether a learner no longer needs its snapshot: another node leads, or the learner is no longer meant to
+/// hold the partition.
 fn is_learner_obsolete(ctx: &Context, p: &Partition, learner: NodeId) -> bool {
     p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
         || (ctx.member(learner).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != learner))

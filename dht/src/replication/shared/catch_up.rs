@@ -24,7 +24,8 @@ use std::sync::Arc;
 use store::Command;
 
 impl Partition {
-    /// Whether this replica has all parts that the shared log of its members has decided, and none that this log lacks.
+    /// Whether this replica has all parts that the shared log of its members has decided, and none that this
+    /// log lacks.
     pub(crate) fn is_in_step_with(&self, shared: &Partition) -> bool {
         // The table itself supplies a release.
         let last_part = |row: TableRow| row.index.saturating_sub(u64::from(!row.is_joined));
@@ -87,7 +88,8 @@ impl Replicas {
         true
     }
 
-    /// Adds decided parts to the log of a damaged replica (invariant 3). Returns false if there is none that they continue.
+    /// Adds decided parts to the log of a damaged replica (invariant 3). Returns false if there is none that
+    /// they continue.
     #[cold]
     pub(super) fn decide_in_damaged(&mut self, partition: PartitionId, parts: &[Part<Command>]) -> bool {
         let Some(log) = self.damaged.get_mut(&partition) else { return false };
@@ -103,8 +105,8 @@ impl Replicas {
         log.map(|log| log.chosen()).max(self.removed_at.get(&id).copied()) >= Some(index)
     }
 
-    /// Asks the other replicas for what this node's partitions lack, and returns the joined ones that it cannot apply.
-    /// The request for an `unadopted` partition tells a member that has missed the `Join`.
+    /// Asks the other replicas for what this node's partitions lack, and returns the joined ones that it
+    /// cannot apply. The request for an `unadopted` partition tells a member that has missed the `Join`.
     pub(super) fn catch_up_partitions(
         &mut self,
         ctx: &mut Context,
@@ -143,8 +145,8 @@ impl Replicas {
         unusable.into_iter().collect()
     }
 
-    /// Whether this member may be unable to vote in a shared log for long, because of only some of its partitions. In their own
-    /// logs, the others would keep its vote.
+    /// Whether this member may be unable to vote in a shared log for long, because of only some of its
+    /// partitions. In their own logs, the others would keep its vote.
     pub(super) fn is_stuck(&self, ctx: &Context, id: PartitionId) -> bool {
         let has_waited = |state: &LogState| {
             !state.awaited.is_empty() && ctx.now.since(state.awaited_since) >= ctx.config.snapshot_timeout
@@ -152,8 +154,9 @@ impl Replicas {
         ctx.disk.is_full() || ctx.disk.is_exhausted() || self.sharing.logs.get(&id).is_some_and(has_waited)
     }
 
-    /// Whether a partition that another replica has outrun should wait for its shared log, instead of fetching a
-    /// snapshot. A joined partition retains no entries, so even a lag of one entry would cost a snapshot.
+    /// Whether a partition that another replica has outrun should wait for its shared log, instead of
+    /// fetching a snapshot. A joined partition retains no entries, so even a lag of one entry would cost a
+    /// snapshot.
     pub(in crate::replication) fn awaits_shared_log(
         &mut self,
         ctx: &Context,
@@ -221,8 +224,9 @@ impl Replicas {
         self.update_mirrors(ctx, id, false);
     }
 
-    /// Campaigns if the leader has yet to serve, and offers a snapshot for which this member has long lacked the data. The
-    /// leader's replica may be damaged. Only an election among the others then recovers the entries that it has truncated.
+    /// Campaigns if the leader has yet to serve, and offers a snapshot for which this member has long lacked
+    /// the data. The leader's replica may be damaged. Only an election among the others then recovers the
+    /// entries that it has truncated.
     fn replace_stuck_leader(
         &mut self,
         ctx: &mut Context,
@@ -242,7 +246,8 @@ impl Replicas {
         }
     }
 
-    /// Returns the function that gives a replica's `votes_end`, counting this node's votes in the shared logs.
+    /// Returns the function that gives a replica's `votes_end`, counting this node's votes in the shared
+    /// logs.
     pub(crate) fn votes_ends(&self) -> impl Fn(&Partition) -> Index + use<> {
         let mut ends = BTreeMap::<PartitionId, Index>::new();
         let mut raise =
@@ -256,10 +261,11 @@ impl Replicas {
         move |replica| replica.log.votes_end().max(ends.get(&replica.id).copied().unwrap_or(0))
     }
 
-    /// How up to date a replica is, for a forced recovery. All partitions of a shared log rank their members alike, so
-    /// they continue from one survivor, and no entry survives in only some of them.
+    /// How up to date a replica is, for a forced recovery. All partitions of a shared log rank their members
+    /// alike, so they continue from one survivor, and no entry survives in only some of them.
     ///
-    /// Exactly the replicas that are out of step have the ballot [`Ballot::SHARED`], which is below that of any election.
+    /// Exactly the replicas that are out of step have the ballot [`Ballot::SHARED`], which is below that of
+    /// any election.
     pub(crate) fn recency(&self, replica: &Partition) -> (Ballot, Index) {
         let id = log_id(&replica.log.members().nodes);
         let is_joined = replica.log.shared_log().is_some();
@@ -274,7 +280,8 @@ impl Replicas {
         }
     }
 
-    /// The undecided entries of a replica that a forced recovery keeps, because lost members may have decided them.
+    /// The undecided entries of a replica that a forced recovery keeps, because lost members may have decided
+    /// them.
     pub(in crate::replication) fn possibly_decided(&self, replica: &Partition) -> Vec<(Index, Command)> {
         let command = |index, entry: &Entry<Command>| Some((index, entry.command()?.clone()));
         let Some(shared) = replica.log.shared_log().and_then(|id| self.all.get(id)) else {

@@ -27,8 +27,8 @@ pub(super) fn part_cost_bytes(config: &Config) -> usize {
 }
 
 impl Sharing {
-    /// Whether a write of this size has to wait until the partition's shared log has decided more. The partitions' own
-    /// limits would add up to far too much, and each base repeats all undecided entries.
+    /// Whether a write of this size has to wait until the partition's shared log has decided more. The
+    /// partitions' own limits would add up to far too much, and each base repeats all undecided entries.
     #[inline]
     pub(in crate::replication) fn is_overloaded(
         &self,
@@ -45,8 +45,9 @@ impl Sharing {
 }
 
 impl Replicas {
-    /// Whether this node can propose in all these partitions with one entry of a shared log. A partition's own log would
-    /// not do even for one partition: it does not skip the entries that follow one which an election has replaced.
+    /// Whether this node can propose in all these partitions with one entry of a shared log. A partition's
+    /// own log would not do even for one partition: it does not skip the entries that follow one which an
+    /// election has replaced.
     pub(crate) fn can_propose_together(&self, ids: &[PartitionId]) -> bool {
         let log_of = |id: &PartitionId| {
             let log = &self.all.get(*id)?.log;
@@ -144,7 +145,8 @@ impl Replicas {
         has_proposed
     }
 
-    /// Appends an entry to a shared log, and queues that log for the flush. Returns the log if this node leads it.
+    /// Appends an entry to a shared log, and queues that log for the flush. Returns the log if this node
+    /// leads it.
     pub(super) fn propose_op(&mut self, log: PartitionId, op: SharedOp<Command>) -> Option<&mut Partition> {
         let shared = self.all.get_mut(log)?;
         shared.log.propose_shared(op)?;

@@ -37,8 +37,8 @@ const JOINS_MAX: usize = 128;
 const RELEASE_DELAYS: u32 = 5;
 /// The same after a large or expensive write, or much load on a collection, because more is likely.
 const BULK_DELAYS: u32 = 60;
-/// Members that are farther apart share no log. Each change of logs would delay writes by several round trips, and one leader
-/// would be far from most clients.
+/// Members that are farther apart share no log. Each change of logs would delay writes by several round
+/// trips, and one leader would be far from most clients.
 const DISTANCE_MAX: Duration = Duration::from_millis(25);
 /// How long an invitation holds.
 const INVITATION_TIME: Duration = Duration::from_secs(2);
@@ -57,8 +57,8 @@ struct Replicated {
     has_joined: bool,
 }
 
-/// Whether this node's settings and the ring's layout allow shared logs. With scattered replicas, hardly any two
-/// partitions have the same members.
+/// Whether this node's settings and the ring's layout allow shared logs. With scattered replicas, hardly any
+/// two partitions have the same members.
 fn is_willing(ctx: &Context) -> bool {
     ctx.config.shares_logs && ctx.layout().rule != PlacementRule::Scattered
 }
@@ -99,11 +99,13 @@ fn is_ready(ctx: &Context, replica: &Partition) -> bool {
         member.stays()
             && member.takes_replicas()
             && member.votes(Vote::Promptly)
-            // A node counts as catching up until it has measured its distance to others, which a lone one never does.
+            // A node counts as catching up until it has measured its distance to others, which a lone one
+            // never does.
             && (!member.is_catching_up || members.nodes.len() == 1)
             && !ctx.is_stopping(node.id)
             && is_near(ctx, node)
-            // A node remembers a proof of death for as long as invariant 3 needs only for one of its own kind.
+            // A node remembers a proof of death for as long as invariant 3 needs only for one of its own
+            // kind.
             && node.id.is_durable() == ctx.me.id.is_durable()
     };
     let is_placed = || {
@@ -125,8 +127,8 @@ fn is_bulky(config: &Config, size_bytes: usize, work_bytes: usize) -> bool {
 }
 
 impl Partition {
-    /// Keeps the partition out of its shared log for a while if it has just applied bulky entries. Every member does
-    /// so, because any may lead next.
+    /// Keeps the partition out of its shared log for a while if it has just applied bulky entries. Every
+    /// member does so, because any may lead next.
     #[inline]
     pub(in crate::replication) fn note_applied(
         &mut self,
@@ -211,7 +213,8 @@ impl Replicas {
                 && replicated.ready.len() <= JOINS_MAX
                 && !self.sharing.disputed.contains(&replica.id)
                 && is_ready(ctx, replica)
-                // An offline recovery can put a partition behind its row. Its `Join` would be neither adopted nor cancelled.
+                // An offline recovery can put a partition behind its row. Its `Join` would be neither adopted
+                // nor cancelled.
                 && self.all.get(id).is_none_or(|shared| shared.table.row(replica.id).index < replica.log.chosen())
             {
                 replicated.ready.push(replica.id);
@@ -240,7 +243,8 @@ impl Replicas {
         self.schedule_election(ctx, id, ElectionDelay::RandomUnlessFirst);
     }
 
-    /// Drops a dormant log that has lost a member for good, once every local replica has replaced that member.
+    /// Drops a dormant log that has lost a member for good, once every local replica has replaced that
+    /// member.
     fn drop_if_obsolete(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(shared) = self.all.get(id) else { return };
         let is_gone = |node: &&NodeRef| {
@@ -388,7 +392,8 @@ impl Replicas {
         }
     }
 
-    /// The duties of a shared log's leader: settles the joins, and releases the partitions that it cannot serve.
+    /// The duties of a shared log's leader: settles the joins, and releases the partitions that it cannot
+    /// serve.
     fn lead_shared_log(&mut self, ctx: &mut Context, id: PartitionId) {
         if self.sharing.log(id).term.is_broken {
             self.drive(ctx, id, |shared, _, out| shared.log.resign(out));
@@ -406,7 +411,8 @@ impl Replicas {
         }
     }
 
-    /// Adopts the partitions that all members have reported (invariant 1), and cancels the joins that take too long.
+    /// Adopts the partitions that all members have reported (invariant 1), and cancels the joins that take
+    /// too long.
     fn settle_candidates(&mut self, ctx: &Context, id: PartitionId) {
         let Some(shared) = self.all.get(id) else { return };
         let wait = ctx.config.suspect_after + self.election_wait(ctx, id);
@@ -443,7 +449,8 @@ impl Replicas {
         }
     }
 
-    /// Has the next flush propose the release, if this node leads the shared log. It needs no replica of the partition.
+    /// Has the next flush propose the release, if this node leads the shared log. It needs no replica of the
+    /// partition.
     fn release_from(&mut self, ctx: &Context, id: PartitionId, partition: PartitionId) {
         let is_joined = self.all.get(id).is_some_and(|shared| shared.table.row(partition).is_joined);
         let state = self.sharing.log(id);

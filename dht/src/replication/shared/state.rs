@@ -14,7 +14,8 @@ use store::Command;
 #[derive(Debug, Default)]
 pub(in crate::replication) struct Sharing {
     pub(super) logs: BTreeMap<PartitionId, LogState>,
-    /// The logs that were dropped although a member may be alive. They must not be created again without their votes.
+    /// The logs that were dropped although a member may be alive. They must not be created again without
+    /// their votes.
     pub(super) forgotten: BTreeSet<PartitionId>,
     /// The partitions whose replicas differ.
     pub(super) disputed: Vec<PartitionId>,
@@ -51,7 +52,8 @@ pub(super) struct LogState {
     pub(super) campaigned_at: Time,
     pub(super) next_catch_up: Time,
     pub(super) next_snapshot_request: Time,
-    /// Since when another replica of a joined partition is known to be ahead, while this log has decided nothing.
+    /// Since when another replica of a joined partition is known to be ahead, while this log has decided
+    /// nothing.
     pub(super) outrun_since: Option<Time>,
 }
 

@@ -39,8 +39,9 @@ impl Coordinator {
         self.participants.partition_point(|participant| participant.id < self.decider)
     }
 
-    /// Asks whether a transaction that writes nothing is still pending, in which case its reads were consistent. Other nodes
-    /// release a transaction's locks only after they have aborted it, so a pending one still has all of them.
+    /// Asks whether a transaction that writes nothing is still pending, in which case its reads were
+    /// consistent. Other nodes release a transaction's locks only after they have aborted it, so a pending
+    /// one still has all of them.
     pub(super) fn confirm(&mut self) {
         let tx = self.tx.expect("it holds locks");
         self.submit(Stage::Confirming, SmallVec::from([(0, self.decider, GatewayOp::TxStatus(tx))]));
@@ -67,8 +68,9 @@ impl Coordinator {
         let keys = self.participants[self.decider_index()].keys.clone();
         let action = self.conclusion(self.accesses(keys));
         let operation = match self.tx {
-            // This node's *gateway* numbers its writes in a *session* with each partition, so that each is applied once. The
-            // transaction's id is such a number, reserved for the conclusion. The gateway fills in `acked_up_to`.
+            // This node's *gateway* numbers its writes in a *session* with each partition, so that each is
+            // applied once. The transaction's id is such a number, reserved for the conclusion. The gateway
+            // fills in `acked_up_to`.
             Some(tx) => GatewayOp::ExecuteWithSeq(
                 SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 },
                 action,
@@ -86,16 +88,18 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Evaluated(evaluated))) => {
                 return self.on_concluded(&evaluated);
             }
-            // The commit also has a part in a *collection*, an etcd-like key space. Unless that part is refused, this goes on to
-            // `on_concluded` too.
+            // The commit also has a part in a *collection*, an etcd-like key space. Unless that part is
+            // refused, this goes on to `on_concluded` too.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Concluded(concluded))) => {
                 return self.on_concluded_with_collection(*concluded);
             }
-            // The partition may have forgotten the commit's id, so it cannot tell whether an earlier sending was applied.
+            // The partition may have forgotten the commit's id, so it cannot tell whether an earlier sending
+            // was applied.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Forgotten)) => {
                 return Err(Failure::CommitUnknown);
             }
-            // The partition has found the commit's id, so another sending has committed, and this one has written nothing.
+            // The partition has found the commit's id, so another sending has committed, and this one has
+            // written nothing.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
                 self.on_committed_earlier()
             }
@@ -107,11 +111,13 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(
                 CommandResult::Aborted | CommandResult::Closed,
             )) => {
-                // Another node has logged an abort first, or has closed the session, which aborts its transactions too.
+                // Another node has logged an abort first, or has closed the session, which aborts its
+                // transactions too.
                 let contended_keys = Vec::new();
                 self.on_interrupted(contended_keys);
             }
-            // Another transaction has locked one of the decision partition's keys. The answer does not say which.
+            // Another transaction has locked one of the decision partition's keys. The answer does not say
+            // which.
             OperationResult::Rejected(Rejection::Locked) => {
                 self.on_interrupted(self.participants[index].keys.iter().map(|k| k.key.clone()).collect());
             }
@@ -129,11 +135,13 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Handles a conclusion that has met no conflict. The decision partition has then *evaluated* the updates of its own keys,
-    /// such as "add 1" or "set if absent", and has committed if all of them apply. It returns the values that it has read, so
-    /// that `execute` can run the steps on them here, which yields the results for the client.
+    /// Handles a conclusion that has met no conflict. The decision partition has then *evaluated* the updates
+    /// of its own keys, such as "add 1" or "set if absent", and has committed if all of them apply. It
+    /// returns the values that it has read, so that `execute` can run the steps on them here, which yields
+    /// the results for the client.
     pub(super) fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
-        // This puts the returned values into `self.log`, and notes the entry's version for the keys that it writes.
+        // This puts the returned values into `self.log`, and notes the entry's version for the keys that it
+        // writes.
         self.record_answer(self.decider_index(), evaluated.point.version, &evaluated.reads);
         self.on_evaluated(evaluated)
     }
@@ -148,20 +156,22 @@ impl Coordinator {
             Evaluation::Complete => {
                 // The conclusion has released the decision partition's locks itself.
                 self.participants[index].may_hold_locks = false;
-                // `execute` fails if the steps exceed a size limit. That is ignored, because the commit has happened.
+                // `execute` fails if the steps exceed a size limit. That is ignored, because the commit has
+                // happened.
                 _ = self.execute();
                 self.on_committed();
             }
             Evaluation::Refused => {
                 // The partition does not say which condition has failed. Executing the steps on the values
-                // that it has returned finds the key. If it finds none, `Busy` still says that nothing was applied.
+                // that it has returned finds the key. If it finds none, `Busy` still says that nothing was
+                // applied.
                 self.execute()?;
                 let key = self.log.failed.clone().ok_or(Failure::Busy)?;
                 self.end(TxOutcome::Failed(key));
             }
             Evaluation::TooLarge => {
-                // The values were too large for the partition to evaluate, and it has written nothing. The next run reads them
-                // under locks, and computes the writes itself.
+                // The values were too large for the partition to evaluate, and it has written nothing. The
+                // next run reads them under locks, and computes the writes itself.
                 self.call.locks_decider = true;
                 self.outputs.push_back(CoordinatorOutput::Restart);
                 self.unlock();
@@ -208,8 +218,8 @@ impl Coordinator {
         if commits && self.ask_for_places() {
             return;
         }
-        // A leader may delay a deferrable release, to replicate it together with its next entry. This run and its values stay
-        // in memory until then, so large commits do not allow it.
+        // A leader may delay a deferrable release, to replicate it together with its next entry. This run and
+        // its values stay in memory until then, so large commits do not allow it.
         let is_deferrable = commits && self.has_small_values();
         let mut releases = Operations::new();
         if let Some(tx) = self.tx {
@@ -233,15 +243,15 @@ impl Coordinator {
         }
     }
 
-    /// Whether the values fit the memory that every call is charged for in `txn::quota`. Larger ones must not stay in memory
-    /// after the reply, because the server counts a request's values only until then.
+    /// Whether the values fit the memory that every call is charged for in `txn::quota`. Larger ones must not
+    /// stay in memory after the reply, because the server counts a request's values only until then.
     fn has_small_values(&self) -> bool {
         let size_bytes: usize = self.participants.iter().map(Participant::size_bytes).sum();
         size_bytes + self.collection_bytes() <= CALL_VALUE_BYTES + STEP_VALUE_BYTES * self.participants.len()
     }
 
-    /// Repeats the unanswered releases of a committed transaction. After an abort they are not repeated, because
-    /// `txn::recovery` drops those locks when their partition has a leader again.
+    /// Repeats the unanswered releases of a committed transaction. After an abort they are not repeated,
+    /// because `txn::recovery` drops those locks when their partition has a leader again.
     pub(super) fn on_unlocked(&mut self, round: &Round) {
         for (index, result) in round {
             self.participants[*index].may_hold_locks = self.is_committed && applied(result).is_none();

@@ -98,8 +98,9 @@ impl Fetch {
 impl Coordinator {
     /// Starts a round of reads.
     pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
-        // Values are needed only to execute the steps, which has happened if `results` is set. The stages `Rereading` and
-        // `Validating` only check that keys are unchanged, for which their versions are enough.
+        // Values are needed only to execute the steps, which has happened if `results` is set. The stages
+        // `Rereading` and `Validating` only check that keys are unchanged, for which their versions are
+        // enough.
         let needs_values = self.results.is_none()
             && !keys.is_empty()
             && stage != Stage::Rereading
@@ -111,7 +112,8 @@ impl Coordinator {
                 wants_value.entry(&step.key).or_insert_with(|| !step.needs_only_version());
             }
         }
-        // The limit of a first read: a fixed amount for each key, and an equal share of an allowance for the whole call.
+        // The limit of a first read: a fixed amount for each key, and an equal share of an allowance for the
+        // whole call.
         let limit_bytes = STEP_VALUE_BYTES + CALL_VALUE_BYTES / wants_value.len().max(1);
         let read = |key| {
             let value_bytes_max = if wants_value.get(&key) == Some(&true) { limit_bytes } else { 0 };
@@ -130,10 +132,10 @@ impl Coordinator {
     /// Handles the result of the read with this index in `Fetch::reads`.
     pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
         let Some(fetch) = &mut self.fetch else { return };
-        // The client gets the log position at which it has read in each partition, the *read point*, in the reply's `trailer`.
-        // If it later sends its commit twice, the partition can tell whether it would still remember a first copy, because
-        // every copy comes after that position. A read in the committing call may itself come after a first copy, so it is not
-        // recorded.
+        // The client gets the log position at which it has read in each partition, the *read point*, in the
+        // reply's `trailer`. If it later sends its commit twice, the partition can tell whether it would
+        // still remember a first copy, because every copy comes after that position. A read in the committing
+        // call may itself come after a first copy, so it is not recorded.
         if let OperationResult::Answered(
             AttemptResult::TxRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
         ) = result
@@ -143,9 +145,10 @@ impl Coordinator {
             self.log.trailer.read_points.insert(partition, point);
         }
         fetch.in_flight -= 1;
-        // A transaction that is retried after a conflict has a `turn`: its place in the leaders' queues for its keys, where
-        // older transactions come first (`txn::reservations`). `Locked` then means that this read has waited there for too
-        // long. The failure tells the client its place, so that it keeps that place when it tries again.
+        // A transaction that is retried after a conflict has a `turn`: its place in the leaders' queues for
+        // its keys, where older transactions come first (`txn::reservations`). `Locked` then means that this
+        // read has waited there for too long. The failure tells the client its place, so that it keeps that
+        // place when it tries again.
         if let Some(turn) = self.call.turn
             && result == OperationResult::Rejected(Rejection::Locked)
         {
@@ -163,7 +166,8 @@ impl Coordinator {
         self.continue_fetch();
     }
 
-    /// Takes the round's next step: reserves memory for the omitted values, submits queued reads, or ends the round.
+    /// Takes the round's next step: reserves memory for the omitted values, submits queued reads, or ends the
+    /// round.
     fn continue_fetch(&mut self) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.failure.is_none() {

@@ -18,18 +18,19 @@ use store::{Action, CommitId};
 /// How a call commits. The request alone decides that, so it is the same for all sendings.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CommitKind {
-    /// Every sending carries the same id and point, so the commit is applied at most once, however late one arrives. See `once`.
+    /// Every sending carries the same id and point, so the commit is applied at most once, however late one
+    /// arrives. See `once`.
     WithPoint { id: CommitId, point: CommitPoint },
-    /// The decision partition keeps the id for a minute. `is_repeated` is the client's own statement that it has sent the commit
-    /// before, a *declared repetition*. See `resolving`.
+    /// The decision partition keeps the id for a minute. `is_repeated` is the client's own statement that it
+    /// has sent the commit before, a *declared repetition*. See `resolving`.
     WithId { id: CommitId, is_repeated: bool },
     /// Nothing identifies the commit, or the call does not commit.
     WithoutId,
 }
 
 impl CommitKind {
-    /// The kind of a call. A request that asks for a commit with a point has `once`. If the client has named no point there,
-    /// `txn::admission` has already filled one in.
+    /// The kind of a call. A request that asks for a commit with a point has `once`. If the client has named
+    /// no point there, `txn::admission` has already filled one in.
     pub(super) fn of(request: &TxRequest) -> CommitKind {
         if let Some(once) = &request.once
             && let Some(point) = once.point
@@ -59,7 +60,8 @@ impl CommitKind {
 }
 
 impl Coordinator {
-    /// The action that decides the commit. `accesses` are the transaction's reads and writes in the decision partition.
+    /// The action that decides the commit. `accesses` are the transaction's reads and writes in the decision
+    /// partition.
     pub(super) fn conclusion(&self, accesses: Accesses) -> Action {
         let tx = self.tx;
         let participants = self.participants_to_log();
@@ -71,8 +73,8 @@ impl Coordinator {
                 return Action::ConcludeOnce(Box::new(conclusion));
             }
             CommitKind::WithId { id, is_repeated } => {
-                // `read` is the log position at which the transaction has read in the decision partition, if it has. That read
-                // came before the first sending, so it can serve as a point.
+                // `read` is the log position at which the transaction has read in the decision partition, if
+                // it has. That read came before the first sending, so it can serve as a point.
                 Some(CommitTicket { id, read: self.read_point(self.decider), is_repeated })
             }
             CommitKind::WithoutId => None,
@@ -80,18 +82,21 @@ impl Coordinator {
         Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses }))
     }
 
-    /// Replies that the call has applied nothing, once that is certain for all of its sendings. `sendings` is what the cause of the
-    /// denial proves about the others: whether one may have committed already, or may still do so.
+    /// Replies that the call has applied nothing, once that is certain for all of its sendings. `sendings` is
+    /// what the cause of the denial proves about the others: whether one may have committed already, or may
+    /// still do so.
     pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
         match self.kind {
             CommitKind::WithPoint { id, point } => {
                 // The decision partition records the denial first, so that it refuses later sendings.
                 self.deny_once(OnceTicket { id, point: point.position }, denial)
             }
-            // A proxy may have repeated the request without declaring that, so this asks for the id's outcome if it is in doubt.
+            // A proxy may have repeated the request without declaring that, so this asks for the id's outcome
+            // if it is in doubt.
             CommitKind::WithId { id, is_repeated: false } => self.deny_with_id(id, denial, sendings),
-            // Neither needs a lookup here. A declared repetition that has a conflict goes to `Coordinator::resolve` instead, which
-            // looks up the earlier sendings. A commit without an id cannot be looked up.
+            // Neither needs a lookup here. A declared repetition that has a conflict goes to
+            // `Coordinator::resolve` instead, which looks up the earlier sendings. A commit without an id
+            // cannot be looked up.
             CommitKind::WithId { is_repeated: true, .. } | CommitKind::WithoutId => {
                 self.outputs.push_back(CoordinatorOutput::Reply(denial));
             }

@@ -41,8 +41,8 @@ struct Refusals {
 }
 
 impl Coordinator {
-    /// Starts the commit, or the locking of a transaction that only reads. If no partition needs locks, the decision follows
-    /// at once.
+    /// Starts the commit, or the locking of a transaction that only reads. If no partition needs locks, the
+    /// decision follows at once.
     pub(super) fn lock(&mut self) {
         // `plan` chooses the decision partition, and fills `participants`.
         if let Err(failure) = self.plan() {
@@ -51,8 +51,8 @@ impl Coordinator {
         if !self.participants.iter().any(|participant| self.needs_locks(participant)) {
             self.decide();
         } else if !self.call.overwritten.is_empty() {
-            // A local replica shows that keys have changed since they were read. The conflict is certain, so locks would only
-            // delay others.
+            // A local replica shows that keys have changed since they were read. The conflict is certain, so
+            // locks would only delay others.
             self.on_changed(self.call.overwritten.clone());
         } else if self.fits_joint_entry() {
             self.decide_jointly();
@@ -61,7 +61,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether a participant has yet to get a lock request. The decision partition gets one only if `locks_decider` is set.
+    /// Whether a participant has yet to get a lock request. The decision partition gets one only if
+    /// `locks_decider` is set.
     pub(super) fn needs_locks(&self, participant: &Participant) -> bool {
         !participant.may_hold_locks
             && !participant.keys.is_empty()
@@ -77,8 +78,8 @@ impl Coordinator {
         self.decider
     }
 
-    /// Continues with the lock requests once the transaction has its id. `has_decider_answered` says whether the decision
-    /// partition has just shown that it has a quorum.
+    /// Continues with the lock requests once the transaction has its id. `has_decider_answered` says whether
+    /// the decision partition has just shown that it has a quorum.
     pub(in crate::txn) fn on_id_allocated(&mut self, tx: TxId, has_decider_answered: bool) {
         self.tx = Some(tx);
         self.request_locks(has_decider_answered);
@@ -106,8 +107,9 @@ impl Coordinator {
             && !has_decider_answered
             && !self.sends_locks_to_decider()
         {
-            // Nothing else shows that the decision partition has a quorum, so this read tests that. A conclusion that is sent to
-            // a partition without one has an unknown outcome, and would keep the locks for the whole outage.
+            // Nothing else shows that the decision partition has a quorum, so this read tests that. A
+            // conclusion that is sent to a partition without one has an unknown outcome, and would keep the
+            // locks for the whole outage.
             requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
         }
         self.submit(Stage::Locking, requests);
@@ -134,8 +136,8 @@ impl Coordinator {
             if !self.needs_locks(participant) {
                 continue;
             }
-            // A round with large values is slow. A small participant whose keys were not read can have no conflict to report, so
-            // its keys stay free for others meanwhile, and the next round locks them.
+            // A round with large values is slow. A small participant whose keys were not read can have no
+            // conflict to report, so its keys stay free for others meanwhile, and the next round locks them.
             let is_postponed = sends_large_values && !is_large(participant) && !has_read_keys(participant);
             if !is_postponed {
                 requests.push((index, participant.id, self.lock_request(participant)));
@@ -144,13 +146,14 @@ impl Coordinator {
         requests
     }
 
-    /// The request that locks a participant's keys, and stores or computes their write intents. `write_intents` uses it again
-    /// for keys that are already locked.
+    /// The request that locks a participant's keys, and stores or computes their write intents.
+    /// `write_intents` uses it again for keys that are already locked.
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
         let tx = self.tx.expect("locks are requested with an id");
         let mut keys = participant.keys.clone();
         if participant.id == self.decider && !self.log.has_ranges() {
-            // The decision partition's writes travel with the conclusion, so `Access::Reserve` locks the keys without intents.
+            // The decision partition's writes travel with the conclusion, so `Access::Reserve` locks the keys
+            // without intents.
             for written in keys.iter_mut().filter(|planned| planned.access != Access::Read) {
                 written.access = Access::Reserve;
             }
@@ -158,21 +161,22 @@ impl Coordinator {
         GatewayOp::Execute(Action::Prepare { tx, accesses: Box::new(self.accesses(keys)) })
     }
 
-    /// Records a participant's answer: the version that its written keys will get, and the values that were asked for.
+    /// Records a participant's answer: the version that its written keys will get, and the values that were
+    /// asked for.
     pub(super) fn record_answer(&mut self, index: usize, version: Index, reads: &[Record]) {
         let keys = &mut self.participants[index].keys;
         let written = keys.iter().filter(|planned| planned.access != Access::Read);
         self.versions.extend(written.map(|planned| (planned.key.clone(), version)));
-        // `reads` has one record for each key with `wants_value`, in order. The flag stays set if the values were too large to
-        // return, and `on_granted` then reads them.
+        // `reads` has one record for each key with `wants_value`, in order. The flag stays set if the values
+        // were too large to return, and `on_granted` then reads them.
         for (planned, read) in keys.iter_mut().filter(|planned| planned.wants_value).zip(reads) {
             planned.wants_value = false;
             self.log.replace_read(&planned.key, KeyState::of(read.version, read.value.clone()));
         }
     }
 
-    /// Handles the results of a round of lock requests or of write intents. A failure takes precedence over a conflict, and
-    /// that over a key which another transaction has locked.
+    /// Handles the results of a round of lock requests or of write intents. A failure takes precedence over a
+    /// conflict, and that over a key which another transaction has locked.
     pub(super) fn on_locked(&mut self, round: Round) -> Result<(), Failure> {
         let Refusals { failure, changed_keys, blocked_keys } = self.record_results(round);
         if let Some(failure) = failure {
@@ -192,7 +196,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Records the answers of the participants that have granted their requests, and returns why the others have not.
+    /// Records the answers of the participants that have granted their requests, and returns why the others
+    /// have not.
     fn record_results(&mut self, round: Round) -> Refusals {
         let mut refusals = Refusals::default();
         for (index, result) in round {
@@ -201,7 +206,8 @@ impl Coordinator {
             if let Some(CommandResult::Evaluated(evaluated)) = answer {
                 participant.evaluation = Some(evaluated.evaluation);
                 if !self.call.request.commit {
-                    // This call only reads under locks. A later call commits, and can use the position of that read.
+                    // This call only reads under locks. A later call commits, and can use the position of
+                    // that read.
                     self.log.trailer.read_points.insert(participant.id, evaluated.point);
                 }
                 self.record_answer(index, evaluated.point.version, &evaluated.reads);
@@ -228,14 +234,15 @@ impl Coordinator {
 
     /// Continues after a round in which all requested locks were granted.
     fn on_granted(&mut self) {
-        // A partition computes no intents if an update does not fit its key's value, or if the values are too large. The
-        // coordinator then has to execute the steps itself.
+        // A partition computes no intents if an update does not fit its key's value, or if the values are too
+        // large. The coordinator then has to execute the steps itself.
         let is_incomplete =
             |participant: &Participant| participant.evaluation.is_some_and(|e| e != Evaluation::Complete);
         self.call.locks_decider |= self.participants.iter().any(is_incomplete);
         let are_steps_executed = self.results.is_some();
-        // `versions` has one entry for each key that may be written. Without any, no decision is needed, except for a commit that
-        // must be applied at most once, whose outcome is always logged (`always_concludes`).
+        // `versions` has one entry for each key that may be written. Without any, no decision is needed,
+        // except for a commit that must be applied at most once, whose outcome is always logged
+        // (`always_concludes`).
         let needs_no_decision = self.versions.is_empty() && !self.kind.always_concludes();
         if self.participants.iter().any(|participant| self.needs_locks(participant)) {
             // These are the postponed participants, or the decision partition.
@@ -250,8 +257,8 @@ impl Coordinator {
                 .filter(|planned| planned.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|planned| planned.key.clone()).collect());
         } else if needs_no_decision && self.call.locks_decider {
-            // Nothing is written, and all keys are locked. `confirm` only checks that no other node has aborted the transaction
-            // and released those locks.
+            // Nothing is written, and all keys are locked. `confirm` only checks that no other node has
+            // aborted the transaction and released those locks.
             self.confirm();
         } else {
             self.decide();
@@ -268,7 +275,8 @@ impl Coordinator {
         let needs_no_decision = !self.call.request.may_write() && !self.kind.always_concludes();
         let has_failed_step = self.log.failed.is_some();
         if has_failed_step || needs_no_decision {
-            // Nothing is written. The reads were consistent only if no lock was taken away meanwhile, which this checks.
+            // Nothing is written. The reads were consistent only if no lock was taken away meanwhile, which
+            // this checks.
             self.confirm();
             return Ok(());
         }
@@ -282,8 +290,8 @@ impl Coordinator {
             let is_decider = participant.id == decider;
             let has_computed_updates = participant.evaluation == Some(Evaluation::Complete);
             participant.keys.retain_mut(|planned| {
-                // Whether the partition already has this key's intent, or needs none. A write's value came with the lock request,
-                // but the partition had to compute that of an update.
+                // Whether the partition already has this key's intent, or needs none. A write's value came
+                // with the lock request, but the partition had to compute that of an update.
                 let has_intent = match planned.access {
                     Access::Read | Access::Write(_) | Access::Rewrite(_) => true,
                     Access::Update(_) => has_computed_updates,
@@ -302,7 +310,8 @@ impl Coordinator {
 
     /// Sends the write intents that the partitions do not have yet.
     fn write_intents(&mut self) -> Result<(), Failure> {
-        // The decision partition gets its writes with the conclusion. It needs intents only to keep others from reading past them.
+        // The decision partition gets its writes with the conclusion. It needs intents only to keep others
+        // from reading past them.
         let writes_to_decider =
             self.log.has_ranges() && self.participants[self.decider_index()].lacks_intents();
         self.retain_unsent_writes();

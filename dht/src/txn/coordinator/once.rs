@@ -39,8 +39,8 @@ impl Coordinator {
                 self.on_concluded(&concluded.evaluated)
             }
             Err(denial) => {
-                // The conclusion has recorded this denial itself, so no fence is needed. The client can use the entry's
-                // position as the point of its next commit.
+                // The conclusion has recorded this denial itself, so no fence is needed. The client can use
+                // the entry's position as the point of its next commit.
                 self.is_fenced = true;
                 self.next_position = Some(concluded.evaluated.point);
                 self.end(TxOutcome::Denied(Denial::Collection(denial)));
@@ -49,11 +49,11 @@ impl Coordinator {
         }
     }
 
-    /// Replies with a denial once the decision partition has made it final for all sendings. `ticket` identifies the commit
-    /// there.
+    /// Replies with a denial once the decision partition has made it final for all sendings. `ticket`
+    /// identifies the commit there.
     pub(super) fn deny_once(&mut self, ticket: OnceTicket, denial: Reply) {
-        // A failure speaks only for one sending, and the client would repeat the request. This denial is final, so it is
-        // reported as an outcome.
+        // A failure speaks only for one sending, and the client would repeat the request. This denial is
+        // final, so it is reported as an outcome.
         let reply = if let Reply::Failed(failure) = denial {
             TxResponse::ended(TxOutcome::Denied(Denial::Failure(failure))).into()
         } else {
@@ -62,7 +62,8 @@ impl Coordinator {
         if self.is_fenced {
             return self.outputs.push_back(CoordinatorOutput::Reply(reply));
         }
-        // The inquiry logs the fence before it replies. If an earlier sending has committed, it reports that instead.
+        // The inquiry logs the fence before it replies. If an earlier sending has committed, it reports that
+        // instead.
         let inquiry = Inquiry {
             question: Question::FenceOnce(ticket),
             deciders: [self.decider].into(),

@@ -92,8 +92,8 @@ impl Coordinator {
         }
     }
 
-    /// Asks the decision partition for the places of a committed transaction, if the answer to the conclusion has lacked
-    /// its own. Returns whether it has asked.
+    /// Asks the decision partition for the places of a committed transaction, if the answer to the conclusion
+    /// has lacked its own. Returns whether it has asked.
     pub(super) fn ask_for_places(&mut self) -> bool {
         let (Placing::Collecting(others), Some(tx)) = (&self.placing, self.tx) else { return false };
         let is_needed = others.values().any(|place| place.role == Role::Locks);
@@ -103,7 +103,8 @@ impl Coordinator {
         is_needed
     }
 
-    /// Goes on to the finishes. Without an answer they have no places, because the locks must not wait for those.
+    /// Goes on to the finishes. Without an answer they have no places, because the locks must not wait for
+    /// those.
     pub(super) fn on_places(&mut self, result: OperationResult) {
         if let Placing::Collecting(others) = core::mem::replace(&mut self.placing, Placing::Omitted)
             && let OperationResult::Answered(AttemptResult::CommittedAt(_, all)) = result

@@ -27,11 +27,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::transaction::access::{Access, Accesses, EVALUATED_BYTES_MAX, Evaluation, KeyAccess};
 use store::{Change, Condition, Intent, Key, ObservedState};
 
-/// An older transaction may abort a younger one that has a lock which it needs. For each of its partitions, a transaction
-/// counts as older than it is by this time and a round trip: its *head start*. Otherwise the small transactions that began
-/// just before a large one would always abort its first attempt to commit.
+/// An older transaction may abort a younger one that has a lock which it needs. For each of its partitions, a
+/// transaction counts as older than it is by this time and a round trip: its *head start*. Otherwise the
+/// small transactions that began just before a large one would always abort its first attempt to commit.
 const HEAD_START: Duration = Duration::from_millis(3);
-/// Further partitions add nothing to the head start, since a stream of large transactions delays small ones by that time.
+/// Further partitions add nothing to the head start, since a stream of large transactions delays small ones
+/// by that time.
 const HEAD_START_PARTITIONS_MAX: usize = 12;
 
 /// The transaction's keys in one partition.
@@ -39,7 +40,8 @@ const HEAD_START_PARTITIONS_MAX: usize = 12;
 pub(super) struct Participant {
     pub(super) id: PartitionId,
     pub(super) keys: Vec<KeyAccess>,
-    /// Set as soon as a lock request is sent, because the request may take its locks even if no answer arrives.
+    /// Set as soon as a lock request is sent, because the request may take its locks even if no answer
+    /// arrives.
     pub(super) may_hold_locks: bool,
     /// What the partition has computed while it locked the keys.
     pub(super) evaluation: Option<Evaluation>,
@@ -53,24 +55,25 @@ impl Participant {
 }
 
 impl Coordinator {
-    /// Chooses the decision partition and groups the keys into `participants`. Fails if one participant's keys and values do
-    /// not fit into a log entry.
+    /// Chooses the decision partition and groups the keys into `participants`. Fails if one participant's
+    /// keys and values do not fit into a log entry.
     pub(super) fn plan(&mut self) -> Result<(), Failure> {
         let keys = self.key_accesses();
-        // `Access::Reserve` locks a key whose new value the coordinator computes. It then executes all steps itself, and so has
-        // to read the decision partition's keys under locks too.
+        // `Access::Reserve` locks a key whose new value the coordinator computes. It then executes all steps
+        // itself, and so has to read the decision partition's keys under locks too.
         self.call.locks_decider |= keys.iter().any(|planned| planned.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
         if self.kind.point().is_some() {
-            // The point has fixed `decider` already. That partition is a participant even if it has none of the keys.
+            // The point has fixed `decider` already. That partition is a participant even if it has none of
+            // the keys.
             by_partition.insert(self.decider, Vec::new());
         } else {
             let writes =
                 || keys.iter().filter(|planned| planned.access != Access::Read).map(|planned| &planned.key);
             let deciding_key = self.deciding_key(writes).or(keys.first().map(|planned| &planned.key));
             self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
-            // A transaction without writes logs no decision, which is the entry that would compare the decision partition's
-            // keys. So those keys are locked like the others.
+            // A transaction without writes logs no decision, which is the entry that would compare the
+            // decision partition's keys. So those keys are locked like the others.
             self.call.locks_decider |= keys.iter().all(|planned| planned.access == Access::Read);
         }
         for planned in keys {
@@ -86,27 +89,30 @@ impl Coordinator {
         self.check_sizes()
     }
 
-    /// The key whose partition decides, given the sorted keys that may be written. It prefers a key of the client's log,
-    /// because only those have a read point: first a written one, then any. Otherwise it is the first written key.
+    /// The key whose partition decides, given the sorted keys that may be written. It prefers a key of the
+    /// client's log, because only those have a read point: first a written one, then any. Otherwise it is the
+    /// first written key.
     pub(super) fn deciding_key<'a, W>(&'a self, writes: impl Fn() -> W) -> Option<&'a Key>
     where
         W: Iterator<Item = &'a Key>,
     {
-        // This is the log as the client has sent it. `self.log` also has what this call has added (invariant 2).
+        // This is the log as the client has sent it. `self.log` also has what this call has added
+        // (invariant 2).
         let logged = &self.call.request.log.entries;
         let first_logged_write = writes().find(|key| logged.contains_key(*key));
         first_logged_write.or(logged.keys().next()).or_else(|| writes().next())
     }
 
-    /// What the transaction does with each of its keys, sorted by key: read it, write a known value, have the partition
-    /// compute the new value (`Update`), or lock it so that the coordinator can compute that (`Reserve`).
+    /// What the transaction does with each of its keys, sorted by key: read it, write a known value, have the
+    /// partition compute the new value (`Update`), or lock it so that the coordinator can compute that
+    /// (`Reserve`).
     fn key_accesses(&self) -> Vec<KeyAccess> {
         let logged = self.log.entries.iter().map(|(key, entry)| {
             let access = self.log.access(key);
             (key, KeyAccess { key: key.clone(), seen: entry.seen, access, wants_value: false })
         });
-        // If the coordinator has executed the steps itself, it has their `results`, and the log has all their reads and writes.
-        // Otherwise the steps are added below, for the partitions to evaluate.
+        // If the coordinator has executed the steps itself, it has their `results`, and the log has all their
+        // reads and writes. Otherwise the steps are added below, for the partitions to evaluate.
         if self.results.is_some() {
             return logged.map(|(_, access)| access).collect();
         }
@@ -119,7 +125,8 @@ impl Coordinator {
                 wants_value: false,
             });
             let is_unwritten = planned.access == Access::Read;
-            // The stored value is needed only by a step that precedes all writes of its key. A later step sees those writes.
+            // The stored value is needed only by a step that precedes all writes of its key. A later step
+            // sees those writes.
             planned.wants_value |= is_unwritten && step.needs_value();
             if let Some(change) = &step.change {
                 // A partition evaluates only one change of a key. The coordinator computes the result of
@@ -130,8 +137,8 @@ impl Coordinator {
         keys.into_values().collect()
     }
 
-    /// Checks that each participant's part fits into one log entry. The decision partition's entry also carries the
-    /// transaction's operations on a collection, a named set of keys in that partition.
+    /// Checks that each participant's part fits into one log entry. The decision partition's entry also
+    /// carries the transaction's operations on a collection, a named set of keys in that partition.
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
         let entry_bytes = |participant: &Participant| {
             let collection_bytes = if participant.id == self.decider { self.collection_bytes() } else { 0 };
@@ -144,8 +151,8 @@ impl Coordinator {
         }
     }
 
-    /// The request for one partition: its keys, the start time that is the transaction's priority, and the size limit of the
-    /// values that the partition computes.
+    /// The request for one partition: its keys, the start time that is the transaction's priority, and the
+    /// size limit of the values that the partition computes.
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
         let arrival_with_head_start_us = self.call.started_us.saturating_sub(self.head_start_us());
         Accesses {
@@ -161,24 +168,25 @@ impl Coordinator {
         per_partition_us * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX))
     }
 
-    /// The start time with which the transaction has queued for its keys after a conflict, if it has (`txn::reservations`). The
-    /// commit keeps that priority, which already includes a head start.
+    /// The start time with which the transaction has queued for its keys after a conflict, if it has
+    /// (`txn::reservations`). The commit keeps that priority, which already includes a head start.
     fn queued_start_us(&self) -> Option<u64> {
-        // The time comes back from the client and can be forged. So it counts only for a call that may write, which needs the
-        // permission to write.
+        // The time comes back from the client and can be forged. So it counts only for a call that may write,
+        // which needs the permission to write.
         if !self.call.request.may_write_any_key() {
             return None;
         }
-        // A transaction queues for plain keys when it reads them, and for a collection's keys when it fetches its point. If it
-        // has done both, the older time counts.
+        // A transaction queues for plain keys when it reads them, and for a collection's keys when it fetches
+        // its point. If it has done both, the older time counts.
         let in_log = self.log.trailer.started_us;
         let in_point = self.kind.point().and_then(|point| point.started_us);
         in_log.into_iter().chain(in_point).min()
     }
 
-    /// The client sessions that the commit needs. In an *ordinary* session, a partition applies this node's retried writes
-    /// only once. A transaction that takes locks also needs a transaction id, which is a sequence number in a separate session
-    /// for decisions. Before the commit is planned, the result is a guess, so that the sessions can open during the reads.
+    /// The client sessions that the commit needs. In an *ordinary* session, a partition applies this node's
+    /// retried writes only once. A transaction that takes locks also needs a transaction id, which is a
+    /// sequence number in a separate session for decisions. Before the commit is planned, the result is a
+    /// guess, so that the sessions can open during the reads.
     pub(in crate::txn) fn sessions(&self) -> SmallVec<SessionKey, 4> {
         if self.is_allocating_id() {
             // The commit is planned and waits for its transaction id, so its sessions are known exactly.
@@ -189,8 +197,8 @@ impl Coordinator {
                 .collect();
         }
         let request = &self.call.request;
-        // The rest is the guess. None is needed if the call does not commit, if `plan` has already filled `participants`, or if
-        // the coordinator has ended.
+        // The rest is the guess. None is needed if the call does not commit, if `plan` has already filled
+        // `participants`, or if the coordinator has ended.
         if !request.commit || !self.participants.is_empty() || self.is_done() {
             return SmallVec::new();
         }
@@ -210,8 +218,8 @@ impl Coordinator {
     }
 }
 
-/// The access of a key's only change. An unconditional put needs no computation. A partition computes only changes whose work
-/// and results are small, so JSON patches and large changes are left to the coordinator.
+/// The access of a key's only change. An unconditional put needs no computation. A partition computes only
+/// changes whose work and results are small, so JSON patches and large changes are left to the coordinator.
 fn access_of(change: &Change) -> Access {
     if let Change::Put { value, condition: Condition::Always } = change {
         Access::Write(Intent::Put(value.clone()))

@@ -88,7 +88,8 @@ impl Coordinator {
         }
         for participant in &mut self.participants {
             for planned in &mut participant.keys {
-                // The coordinator may have to read this key under its lock, and would wait for its own intent.
+                // The coordinator may have to read this key under its lock, and would wait for its own
+                // intent.
                 if planned.wants_value && matches!(planned.access, Access::Write(_) | Access::Rewrite(_)) {
                     planned.access = Access::Reserve;
                 }
@@ -157,7 +158,8 @@ impl Coordinator {
         let Some(check) = &mut self.range_check else { return };
         if !changed.is_empty() {
             self.outputs.push_back(CoordinatorOutput::Checked { has_changed: true });
-            // The cause may be a write intent that is dropped again, so a delayed sending could still pass its check.
+            // The cause may be a write intent that is dropped again, so a delayed sending could still pass
+            // its check.
             self.on_conflict(changed, OtherSendings::MayStillCommit);
         } else if check.unasked.is_empty() {
             let then = check.then;

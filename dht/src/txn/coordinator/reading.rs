@@ -23,9 +23,9 @@ use messages::tx::TxLog;
 use store::ObservedState;
 
 impl Coordinator {
-    /// Whether this is a first call that only reads, and whose reads must be validated before its steps use them: it commits at
-    /// once, or the client has declared the transaction read-only. A commit that always concludes is checked by that log entry
-    /// instead.
+    /// Whether this is a first call that only reads, and whose reads must be validated before its steps use
+    /// them: it commits at once, or the client has declared the transaction read-only. A commit that always
+    /// concludes is checked by that log entry instead.
     pub(super) fn needs_consistent_reads(&self) -> bool {
         let request = &self.call.request;
         request.log.entries.is_empty()
@@ -35,8 +35,8 @@ impl Coordinator {
             && !self.kind.always_concludes()
     }
 
-    /// Handles the first round of reads. If a key has changed since an earlier call read it, `on_changed` handles that as a
-    /// conflict.
+    /// Handles the first round of reads. If a key has changed since an earlier call read it, `on_changed`
+    /// handles that as a conflict.
     pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
         let (mut changed, count) = (Vec::new(), reads.len());
         for (key, state) in reads {
@@ -61,24 +61,27 @@ impl Coordinator {
     /// Chooses what follows the steps: the reply, the commit, or a validation.
     fn on_executed(&mut self) {
         let request = &self.call.request;
-        // With ranges, the keys have to hold at an instant after the last listing, so even a single one is read again.
+        // With ranges, the keys have to hold at an instant after the last listing, so even a single one is
+        // read again.
         let is_consistent = !self.log.has_ranges()
             && ((self.log.entries.len() <= 1 && !request.has_checks) || self.log.has_consistent_reads);
-        // `log.failed` means that a step has failed, for example a compare-and-set. In a first call, the reads are validated
-        // below before that is reported, because the failure may rest on values that never existed at the same instant. After
-        // earlier calls it is reported at once, and the client validates, as for any other error in its transaction.
+        // `log.failed` means that a step has failed, for example a compare-and-set. In a first call, the
+        // reads are validated below before that is reported, because the failure may rest on values that
+        // never existed at the same instant. After earlier calls it is reported at once, and the client
+        // validates, as for any other error in its transaction.
         let has_failed_in_later_call = self.log.failed.is_some() && !request.log.entries.is_empty();
         // Without a commit, the reply leaves the transaction open for further calls.
         if !request.commit || has_failed_in_later_call {
             self.end_without_writes();
         } else if self.kind.always_concludes() {
-            // Such a commit may also depend on a collection (a key space with its own transactions). Only its concluding entry
-            // can check that collection and the keys of this log at one instant, so it takes locks even if it has only read.
+            // Such a commit may also depend on a collection (a key space with its own transactions). Only its
+            // concluding entry can check that collection and the keys of this log at one instant, so it takes
+            // locks even if it has only read.
             if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
-            // A repeated commit runs again only if it would fail in case an earlier copy was applied, for example because it
-            // overwrites a version that it has read (`may_commit_again`). Otherwise `resolve` finds out what became of that
-            // copy.
+            // A repeated commit runs again only if it would fail in case an earlier copy was applied, for
+            // example because it overwrites a version that it has read (`may_commit_again`). Otherwise
+            // `resolve` finds out what became of that copy.
             if self.is_repetition() && !self.may_commit_again() { self.resolve() } else { self.lock() }
         } else if is_consistent {
             self.end_without_writes();
@@ -111,9 +114,10 @@ impl Coordinator {
             self.execute()?;
             self.end_without_writes();
         } else if self.results.is_some() {
-            // The steps are already executed, and their results rest on the old reads, so a changed key is a conflict. But a
-            // key that was absent in both rounds may be a false alarm: it has no version, and counts as changed after any
-            // deletion in its partition. If all changed keys are like that, locks tell whether the conflict is real.
+            // The steps are already executed, and their results rest on the old reads, so a changed key is a
+            // conflict. But a key that was absent in both rounds may be a false alarm: it has no version, and
+            // counts as changed after any deletion in its partition. If all changed keys are like that, locks
+            // tell whether the conflict is real.
             if are_still_absent { self.lock() } else { self.on_changed(changed) }
         } else {
             // No step has used these reads, so they are dropped and made again under locks.

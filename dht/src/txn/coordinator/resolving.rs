@@ -48,11 +48,12 @@ pub(super) enum OtherSendings {
 }
 
 impl Coordinator {
-    /// Replies with a denial once the partitions that may have the commit's id have shown that no other sending was applied.
+    /// Replies with a denial once the partitions that may have the commit's id have shown that no other
+    /// sending was applied.
     pub(super) fn deny_with_id(&mut self, id: CommitId, denial: Reply, sendings: OtherSendings) {
         let request = &self.call.request;
-        // No sending can have written if an earlier call has failed or the request only reads. With `NotApplied`, the decision
-        // partition has already looked for the id.
+        // No sending can have written if an earlier call has failed or the request only reads. With
+        // `NotApplied`, the decision partition has already looked for the id.
         if request.log.failed.is_some() || !request.may_write() || sendings == OtherSendings::NotApplied {
             return self.outputs.push_back(CoordinatorOutput::Reply(denial));
         }
@@ -64,11 +65,12 @@ impl Coordinator {
         // The inquiry returns these results with the reply "committed", if it finds the id.
         let mut results = self.results.take().unwrap_or_default();
         if request.has_new_keys() {
-            // If another sending has committed, it may have read other values of the new keys, so these results are not its
-            // own.
+            // If another sending has committed, it may have read other values of the new keys, so these
+            // results are not its own.
             results = Vec::new();
         }
-        // A look-up is only a read, and is enough if no further sending can commit. Otherwise the fence has to prevent that.
+        // A look-up is only a read, and is enough if no further sending can commit. Otherwise the fence has
+        // to prevent that.
         let question = if sendings == OtherSendings::MayStillCommit {
             Question::Fence(id)
         } else {
@@ -95,11 +97,13 @@ impl Coordinator {
         self.call.request.log.read_point(partition)
     }
 
-    /// Whether a repetition may run like a first sending, because it would fail if an earlier sending had been applied.
+    /// Whether a repetition may run like a first sending, because it would fail if an earlier sending had
+    /// been applied.
     ///
-    /// This holds if it overwrites a key that it has read at some version: an earlier sending would have changed that version,
-    /// and a version never recurs. A key that it creates is no proof, since that can be deleted again. It also holds with read
-    /// points, from which the partition sees whether it may have forgotten the id.
+    /// This holds if it overwrites a key that it has read at some version: an earlier sending would have
+    /// changed that version, and a version never recurs. A key that it creates is no proof, since that can be
+    /// deleted again. It also holds with read points, from which the partition sees whether it may have
+    /// forgotten the id.
     pub(super) fn may_commit_again(&self) -> bool {
         let mut entries = self.log.entries.values();
         entries.any(|entry| entry.write.is_some() && matches!(entry.seen, ObservedState::Version(_)))
@@ -118,15 +122,17 @@ impl Coordinator {
         let first_written = self.log.written_keys().next();
         // This repeats how the module `plan` chooses the key whose partition decides.
         let keys: Vec<&Key> = if request.has_new_keys() {
-            // The key is chosen from the request alone, before the steps are executed, so all sendings choose the same.
+            // The key is chosen from the request alone, before the steps are executed, so all sendings choose
+            // the same.
             self.deciding_key(|| writes.iter().copied()).into_iter().collect()
         } else if self.results.is_some() {
-            // Without new keys, the steps write the same keys in all sendings, and the lowest of those decides.
+            // Without new keys, the steps write the same keys in all sendings, and the lowest of those
+            // decides.
             first_written.into_iter().collect()
         } else {
-            // The steps could not be executed, because a value that the transaction log omits has changed. So it is unknown
-            // which key was the lowest that an earlier sending wrote. For example, if earlier calls have written `m`, and the
-            // steps may write `c` and `x`, it was `c` or `m`.
+            // The steps could not be executed, because a value that the transaction log omits has changed. So
+            // it is unknown which key was the lowest that an earlier sending wrote. For example, if earlier
+            // calls have written `m`, and the steps may write `c` and `x`, it was `c` or `m`.
             writes.into_iter().take_while(|key| first_written.is_none_or(|first| *key <= first)).collect()
         };
         keys.into_iter().map(|key| self.partition(key)).collect()
@@ -159,14 +165,15 @@ impl Coordinator {
             // Ids after the read point were forgotten. Unlike with `Unknown`, asking again would not help.
             return Err(Failure::CommitUnknown);
         } else {
-            // No sending was applied, and none can be any more. The conflict makes the client run its transaction again.
+            // No sending was applied, and none can be any more. The conflict makes the client run its
+            // transaction again.
             self.end(TxOutcome::Conflict(self.conflict_keys.clone()));
         }
         Ok(())
     }
 
-    /// Handles the reads of the written keys that `on_resolved` has started. One unchanged key proves that no sending has
-    /// committed.
+    /// Handles the reads of the written keys that `on_resolved` has started. One unchanged key proves that no
+    /// sending has committed.
     pub(super) fn on_reread(&mut self, reads: Result<Fetched, Failure>) -> Result<(), Failure> {
         let reads = reads.map_err(|_| Failure::Unknown { waited: Duration::ZERO })?;
         let is_unchanged = |(key, now): &(Key, KeyState)| {
@@ -179,8 +186,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Reports that an earlier sending has committed. With new keys, the steps' results are left out, because that sending may
-    /// have read other values.
+    /// Reports that an earlier sending has committed. With new keys, the steps' results are left out, because
+    /// that sending may have read other values.
     pub(super) fn on_committed_earlier(&mut self) {
         if self.call.request.has_new_keys() {
             self.results = None;

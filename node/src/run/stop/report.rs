@@ -35,7 +35,8 @@ pub(super) fn log_durable_end(left: StopReport, dir: &Path) {
     }
 }
 
-/// Reports the end of a node whose replicas end with it. `was_last` means that its ring had no other member at the signal.
+/// Reports the end of a node whose replicas end with it. `was_last` means that its ring had no other member
+/// at the signal.
 pub(super) fn log_memory_only_end(left: StopReport, was_last: bool) {
     let StopReport { reason, members_staying, replicas, without_quorum, last_copies } = left;
     if was_last {
@@ -122,8 +123,8 @@ impl Loss {
     }
 }
 
-/// The exit code of a node whose replicas end with it. A ring that stops as a whole is meant to lose its data, except for a
-/// `loss`, which this logs.
+/// The exit code of a node whose replicas end with it. A ring that stops as a whole is meant to lose its
+/// data, except for a `loss`, which this logs.
 pub(super) fn memory_only_exit(left: &StopOutcome, loss: Option<Loss>) -> Exit {
     match (left, loss) {
         (Ok(Ok(Reply::Stopped(left))), Some(loss)) if left.members_staying == 0 && left.replicas > 0 => {

@@ -1,4 +1,5 @@
-//! `--await-restore`, a new ring that finds backups, `kvnode open`, and the refusal of a ring that a client has reached first.
+//! `--await-restore`, a new ring that finds backups, `kvnode open`, and the refusal of a ring that a client
+//! has reached first.
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, wait};

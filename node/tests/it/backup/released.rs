@@ -1,4 +1,5 @@
-//! Loads the backups and exports that earlier releases have written. `data/released/README.md` describes them.
+//! Loads the backups and exports that earlier releases have written. `data/released/README.md` describes
+//! them.
 
 use crate::common::folder::{Folder, run};
 use crate::common::launch;
@@ -21,7 +22,8 @@ fn common_keys() -> Keys {
     all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// Runs a command against a new ring, where both get the flags `login`. Returns the ring's permanent keys, and the names of the others.
+/// Runs a command against a new ring, where both get the flags `login`. Returns the ring's permanent keys,
+/// and the names of the others.
 fn load(folder: &Folder, args: &[&str], login: &[&str]) -> (Keys, Vec<String>) {
     let node = folder.hosts(launch::new_ring_at(&[address()])).flags(login).spawn_node(0).unwrap();
     let call = |args: &[&str]| {

@@ -1,4 +1,5 @@
-//! Opens all that 0.9 stores of a ring with users, histories, an index and quotas. `data/released/README.md` describes it.
+//! Opens all that 0.9 stores of a ring with users, histories, an index and quotas. `data/released/README.md`
+//! describes it.
 
 use crate::common::folder::{Folder, run};
 use crate::common::launch::{self, wait_for};

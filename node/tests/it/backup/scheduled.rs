@@ -54,7 +54,8 @@ fn a_ring_saves_its_changes_and_is_restored_to_a_time() {
     assert_eq!(done(&target, &["get", "k"])["value"], "right");
 
     after_next_backup(&target, &directory);
-    // The restored ring takes the place of its source, unless that goes on. A file's name has only whole seconds.
+    // The restored ring takes the place of its source, unless that goes on. A file's name has only whole
+    // seconds.
     assert!(!done(&target, &["backup", "verify", &directory])["file"].as_str().unwrap().contains(ring));
     std::thread::sleep(std::time::Duration::from_secs(1));
     done(&source, &["put", "later", "v"]);

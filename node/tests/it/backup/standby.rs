@@ -106,7 +106,8 @@ impl Sites {
         promoted["point"].as_str().unwrap().to_owned()
     }
 
-    /// All entries with their versions, and the users, roles, indexes and rules. Of a TTL, it has only whether there is one.
+    /// All entries with their versions, and the users, roles, indexes and rules. Of a TTL, it has only
+    /// whether there is one.
     fn content(&self, node: &Node) -> BTreeSet<String> {
         wait_for("the ring is saved", || {
             _ = fs::remove_file(self.0.path("content.backup"));

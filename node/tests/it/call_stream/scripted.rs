@@ -1,4 +1,5 @@
-//! The Rust client against a server that treats its streams as a test says, and has memory only for small batches.
+//! The Rust client against a server that treats its streams as a test says, and has memory only for small
+//! batches.
 
 use crate::common::faulty::FaultyNode;
 use crate::common::launch::eventually;

@@ -1,4 +1,5 @@
-//! A ring of one in this process: the real client port and the real core, with failures injected between them.
+//! A ring of one in this process: the real client port and the real core, with failures injected between
+//! them.
 
 use config::Settings;
 use dht::{Core, DhtNode, MemoryUsage};
@@ -307,7 +308,8 @@ impl FaultyNode {
         FaultyNode { handle, ..node }.run_on_thread(setup)
     }
 
-    /// A node in the test's own runtime, which must be local, so that the test can pause time. It ends with that runtime.
+    /// A node in the test's own runtime, which must be local, so that the test can pause time. It ends with
+    /// that runtime.
     pub(crate) async fn on_local_runtime() -> FaultyNode {
         let (node, setup) = FaultyNode::prepare(&[], Protocol::NEWEST).await;
         tokio::task::spawn_local(run(setup, CancellationToken::new()));

@@ -126,7 +126,8 @@ impl Folder {
         })
     }
 
-    /// Starts a node with `node.pem` and this `--tls` mode, or without a certificate if `tls` is `None`. It does not wait.
+    /// Starts a node with `node.pem` and this `--tls` mode, or without a certificate if `tls` is `None`. It
+    /// does not wait.
     pub(crate) fn spawn(&self, ip: Ipv4Addr, join: Ipv4Addr, tls: Option<&str>, flags: &[&str]) -> Node {
         let tls = tls.map_or_else(Vec::new, |mode| [&TLS_FLAGS[..], &["--tls", mode]].concat());
         self.hosts(launch::new_ring_at(&[ip])).flags(flags).flags(&tls).spawn_joining(0, &[join]).unwrap()

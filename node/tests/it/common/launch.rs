@@ -58,7 +58,8 @@ pub(crate) fn nodes_at(ips: &[Ipv4Addr]) -> Builder {
     Ring::at(ips).command(kvnode).env(&env).timeout(TIMEOUT)
 }
 
-/// The same for a ring that has no predecessor, so that its first node serves without a probation. `WIRE_TEST_RING_HISTORY` gives it a past.
+/// The same for a ring that has no predecessor, so that its first node serves without a probation.
+/// `WIRE_TEST_RING_HISTORY` gives it a past.
 pub(crate) fn new_ring_at(ips: &[Ipv4Addr]) -> Builder {
     nodes_at(ips).env(&[("WIRE_TEST_SKIP_PROBATION", "1")]).history(History::selected().unwrap())
 }
@@ -94,7 +95,8 @@ pub(crate) fn node_after(script: &'static str) -> Node {
     new_ring_at(&[address()]).command(move || kvnode_after(script)).start_node().unwrap()
 }
 
-/// A ready ring of one that never has a history, for a test that relies on its first revisions or its 16 partitions.
+/// A ready ring of one that never has a history, for a test that relies on its first revisions or its 16
+/// partitions.
 pub(crate) fn node_without_history() -> Node {
     new_ring_at(&[address()]).history(None).env(&[("WIRE_TEST_SMALL_VERSIONS", "1")]).start_node().unwrap()
 }

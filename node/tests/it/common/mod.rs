@@ -12,7 +12,8 @@ use harness::http::{Headers, Response, request};
 use std::io::Write;
 use std::net::SocketAddr;
 
-/// Reports that the current test leaves out what it is named for, in the form that `.ci/steps` compares with `.ci/allowed-skips`.
+/// Reports that the current test leaves out what it is named for, in the form that `.ci/steps` compares with
+/// `.ci/allowed-skips`.
 pub(crate) fn report_skip(reason: &str) {
     let line = format!("\nskipped: {}: {reason}\n", std::thread::current().name().unwrap());
     // The test runner would capture `println!`, and show it only after a failure.

@@ -7,7 +7,8 @@ use harness::process::Node;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
-/// A node with the user `root`, and the users `web` and `db`, which may write their own prefixes of one collection.
+/// A node with the user `root`, and the users `web` and `db`, which may write their own prefixes of one
+/// collection.
 struct Site {
     node: Node,
     tokens: BTreeMap<&'static str, String>,

@@ -1,7 +1,7 @@
 //! The calls for each row of the table.
 //!
-//! A call is a command, `DNS NAME`, or `METHOD PATH BODY`, where `METHOD@HOST` comes from the agent of that host.
-//! It succeeds only if its output has the text after ` => `.
+//! A call is a command, `DNS NAME`, or `METHOD PATH BODY`, where `METHOD@HOST` comes from the agent of that
+//! host. It succeeds only if its output has the text after ` => `.
 
 pub(super) const SETUP: &[&str] = &[
     "kvnode put k v",

@@ -40,7 +40,8 @@ async fn lines(watch: &mut ChangeWatch, count: usize) -> Vec<String> {
     events(watch, count).await.into_iter().map(line).collect()
 }
 
-/// Makes a node forget the latest events, which it keeps for returning watchers. It does so when it has to follow more keys.
+/// Makes a node forget the latest events, which it keeps for returning watchers. It does so when it has to
+/// follow more keys.
 async fn forget_latest_events(wider: WatchChanges) {
     wider.start().await.unwrap();
 }
@@ -131,7 +132,8 @@ async fn a_listing_resumes_after_any_batch_while_the_keys_change_and_the_shares_
         }
     }
     let incomplete = end(kv.watch_changes("w/").resume(&positions[..1]).start().await).await;
-    // The second half is missing: of the tests' 16 partitions, or of the 1024 in a ring of the previous release.
+    // The second half is missing: of the tests' 16 partitions, or of the 1024 in a ring of the previous
+    // release.
     let missing = if History::selected().unwrap() == Some(History::Upgraded) { 512 } else { 8 };
     assert!(incomplete.contains(&format!("no position covers partition {missing} ")), "{incomplete}");
     let none = end(kv.watch_changes("w/").resume(&positions[..0]).start().await).await;

@@ -1,4 +1,5 @@
-//! The list of a collection's revisions, the undo of several of them, and what a large delete says about that.
+//! The list of a collection's revisions, the undo of several of them, and what a large delete says about
+//! that.
 
 use super::expect_at;
 use crate::common::folder::on_terminal;

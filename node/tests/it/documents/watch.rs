@@ -239,7 +239,8 @@ async fn large_values_after_many_small_ones_take_little_of_a_watchers_memory() {
     let node = launch::node_with(&["--max-memory", "128MiB"]);
     let kv = Client::connect([node.endpoint()]).await.unwrap();
     let position = kv.watch_keys("", None, Start::Now).await.unwrap().position().to_vec();
-    // Changes are read by partition and then by key, so small values make the batches grow before large ones follow.
+    // Changes are read by partition and then by key, so small values make the batches grow before large ones
+    // follow.
     for (prefix, keys, bytes) in [("a", 2400, 1), ("b", 80, 1 << 20)] {
         for n in 0..keys {
             kv.put(&format!("{prefix}{n}"), Value::bytes(&vec![7; bytes])).await.unwrap();

@@ -26,7 +26,8 @@ async fn next(watch: &mut ChangeWatch) -> ChangeBatch {
     timeout(TIMEOUT, watch.next()).await.unwrap().unwrap()
 }
 
-/// Moves amounts between accounts, and counts the transfers under `w/count` and under a key without a history.
+/// Moves amounts between accounts, and counts the transfers under `w/count` and under a key without a
+/// history.
 async fn transfer(kv: Client, numbers: impl Iterator<Item = usize>) {
     for n in numbers {
         let add = |key: &str, by| Operation::add_on_number(key, &Value::int(by));

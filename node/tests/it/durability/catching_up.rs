@@ -16,7 +16,8 @@ async fn fill(node: &Process<'_>) {
     }
 }
 
-/// Writes to a large and to a small partition. Each gets more entries than a log retains that exceeds its replica.
+/// Writes to a large and to a small partition. Each gets more entries than a log retains that exceeds its
+/// replica.
 #[tokio::main(flavor = "current_thread")]
 async fn write_many(node: &Process<'_>) {
     let client = Client::builder([node.node.endpoint()]).connect().await.unwrap();

@@ -14,7 +14,8 @@ const WRONG: &str = "balance=9000;";
 const OWN_COPY: [&str; 5] = ["get", "key", "--collection", "c", "--stale"];
 const SECTOR_BYTES: usize = 512;
 
-/// Changes the value in a segment, and corrects the checksums of its frame. `docs/design/storage-format.md` has the layout.
+/// Changes the value in a segment, and corrects the checksums of its frame. `docs/design/storage-format.md`
+/// has the layout.
 fn corrupt(segment: &Path) {
     let mut bytes = fs::read(segment).unwrap();
     let at = bytes.windows(RIGHT.len()).rposition(|text| text == RIGHT.as_bytes()).unwrap();

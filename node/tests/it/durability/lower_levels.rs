@@ -1,4 +1,5 @@
-//! Rings below the oldest feature level, whose other members run the previous release, are silent, or are too old.
+//! Rings below the oldest feature level, whose other members run the previous release, are silent, or are too
+//! old.
 
 use super::process::Process;
 use crate::common::folder::{Folder, run};
@@ -113,7 +114,8 @@ fn the_previous_release_at_a_lower_level_is_upgraded_under_writes_and_can_be_rol
                 thread::sleep(Duration::from_millis(20));
             }
         });
-        // The first node raises the level, and then all go back to the old program before they are upgraded for good.
+        // The first node raises the level, and then all go back to the old program before they are upgraded
+        // for good.
         for (index, program) in
             [(0, new), (1, new), (2, new), (0, old), (1, old), (2, old), (0, new), (1, new), (2, new)]
         {

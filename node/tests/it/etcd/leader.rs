@@ -162,7 +162,8 @@ async fn a_watch_that_resumes_at_a_revision_of_an_earlier_ring_is_canceled() {
     let revision = put(&mut kv, "k", "v").await;
     assert_canceled(revision + 5000).await;
 
-    // A watch may wait for a revision in the near future, as in etcd. No progress is reported before that revision.
+    // A watch may wait for a revision in the near future, as in etcd. No progress is reported before that
+    // revision.
     let (mut watch, _) = Watch::open(&node, from(revision + 3), &[]).await.unwrap();
     watch.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
     sleep(Duration::from_millis(200)).await;

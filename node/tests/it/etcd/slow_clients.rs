@@ -1,4 +1,5 @@
-//! A tenant whose clients open many streams and do not read them, do not finish their requests, or ask for much at once.
+//! A tenant whose clients open many streams and do not read them, do not finish their requests, or ask for
+//! much at once.
 
 use super::{TIMEOUT, Watch, everything, put, watch_everything};
 use crate::common::http2::{self, DATA, END_STREAM, SETTINGS};

@@ -18,7 +18,8 @@ const VALUE_BYTES: usize = 60_000;
 /// More than an export keeps in memory, and less than all keys.
 const PAUSE_AFTER_BYTES: usize = 7 << 20;
 
-/// Relays connections to `node`. Once, after `PAUSE_AFTER_BYTES`, it sets `is_paused` and waits until that is cleared.
+/// Relays connections to `node`. Once, after `PAUSE_AFTER_BYTES`, it sets `is_paused` and waits until that is
+/// cleared.
 async fn relay(listener: TcpListener, node: SocketAddr, is_paused: watch::Sender<bool>) {
     let total = Arc::new(AtomicUsize::new(0));
     while let Ok((client, _)) = listener.accept().await {

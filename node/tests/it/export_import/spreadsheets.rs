@@ -26,7 +26,8 @@ const REFORMATTED: [(&str, &str); 17] = [
 ];
 const CELL_CHARS_MAX: usize = 32_767;
 
-/// Saves CSV as a spreadsheet on Windows does: reformatted, cut off, with CRLF, and with quotes only where they are needed.
+/// Saves CSV as a spreadsheet on Windows does: reformatted, cut off, with CRLF, and with quotes only where
+/// they are needed.
 fn resave(csv: &str) -> String {
     let (mut saved, mut cell, mut is_in_quotes) = (String::new(), String::new(), false);
     let mut chars = csv.chars().peekable();

@@ -9,7 +9,8 @@ use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// An exit code, and a part of the output. `VERSION` stands for the version of the key `k` before the command.
+/// An exit code, and a part of the output. `VERSION` stands for the version of the key `k` before the
+/// command.
 type Expected = (i32, &'static str);
 
 const OK: Expected = (0, "");

@@ -62,8 +62,8 @@ impl Subject {
         response
     }
 
-    /// The request for `Documents.Page`. It has only the fields that are set, and so has those of any other call
-    /// that can express the case.
+    /// The request for `Documents.Page`. It has only the fields that are set, and so has those of any other
+    /// call that can express the case.
     pub(super) fn request(&self, case: &Case) -> Json {
         let fields = [
             ("prefix", true, json!(case.prefix)),

@@ -46,7 +46,8 @@ async fn a_user_with_permission_for_one_half_changes_and_learns_nothing_of_the_o
             json!({ "operations": write, "holding": [{ "lock": { "key": "hidden", "token": revision } }] }),
         ),
         (&plain, json!({ "operations": write, "holding": [{ "lease": foreign }] })),
-        // A lease makes the node submit the edit with its own permissions, which must not extend to the plain keys.
+        // A lease makes the node submit the edit with its own permissions, which must not extend to the plain
+        // keys.
         (&inside, json!({ "operations": write, "edit": put("claim/1", &unused) })),
         (&inside, json!({ "operations": read, "edit": put("claim/1", &unused) })),
         (&inside, json!({ "reads": [{ "key": "hidden", "changed": 0 }], "edit": put("claim/1", &unused) })),

@@ -42,7 +42,8 @@ fn every_node_reports_a_users_file_that_differs_or_is_empty() {
     folder.run_as(&root, &nodes[1], "get k").ok();
 }
 
-/// It starts from the previous release if that was built, and otherwise from this one, which counts as a skip.
+/// It starts from the previous release if that was built, and otherwise from this one, which counts as a
+/// skip.
 #[test]
 #[ignore = "slow"]
 fn a_ring_with_a_users_file_upgrades_and_imports_it_without_a_failed_call() {

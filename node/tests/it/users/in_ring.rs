@@ -239,7 +239,8 @@ pub(super) async fn write_by(protocol: usize, address: std::net::SocketAddr, tok
 
 pub(super) const PROTOCOLS: usize = 7;
 
-/// Opens a watch of plain keys, an etcd watch, a dashboard's events and a blocking query. Each task ends when its stream is refused.
+/// Opens a watch of plain keys, an etcd watch, a dashboard's events and a blocking query. Each task ends when
+/// its stream is refused.
 async fn open_streams(node: &Node, token: &str) -> JoinSet<()> {
     let (address, bearer, mut streams) = (node.client_addr(), format!("Bearer {token}"), JoinSet::new());
     let client =

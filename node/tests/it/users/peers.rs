@@ -110,7 +110,8 @@ fn a_ring_at_level_6_is_not_raised_while_that_would_lock_out_a_member_without_th
     assert_is_refused(&folder, &join(&folder, &nodes[0], &[]), "");
 }
 
-/// Writes a users file with an administrator, but without a token for the nodes. Returns the administrator's token.
+/// Writes a users file with an administrator, but without a token for the nodes. Returns the administrator's
+/// token.
 fn file_without_nodes_token(folder: &Folder, name: &str) -> String {
     let token = auth::users_file::generate_token().unwrap();
     let hash = auth::users_file::hash_of(&token);

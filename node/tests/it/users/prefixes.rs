@@ -1,4 +1,5 @@
-//! Users who had a collection through a prefix of its name keep it through an upgrade or a restore, and gain no other.
+//! Users who had a collection through a prefix of its name keep it through an upgrade or a restore, and gain
+//! no other.
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, wait};

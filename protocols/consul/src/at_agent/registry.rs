@@ -119,7 +119,8 @@ impl HostRegistry {
         Ok(plan.into_writes())
     }
 
-    /// Takes over the ring's records, except for the subjects that `is_newer_here`. No check outlives its instance.
+    /// Takes over the ring's records, except for the subjects that `is_newer_here`. No check outlives its
+    /// instance.
     pub fn merge(&mut self, ring: &HostRecords, is_newer_here: impl Fn(Subject) -> bool) {
         self.datacenter.clone_from(&ring.datacenter);
         let before = self.registry.clone();

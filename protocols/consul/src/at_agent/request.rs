@@ -35,7 +35,8 @@ pub struct HostWrite {
     pub parts: Vec<(Subject, Option<Definition>)>,
 }
 
-/// The value of `Authorization` that identifies the same user as the request does. It is empty for an anonymous caller.
+/// The value of `Authorization` that identifies the same user as the request does. It is empty for an
+/// anonymous caller.
 pub fn authorization(request: &Request<Bytes>) -> String {
     let params = Params::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
     let header = params.bearer(request.headers()).or_else(|| request.headers().get(AUTHORIZATION).cloned());
@@ -43,7 +44,8 @@ pub fn authorization(request: &Request<Bytes>) -> String {
 }
 
 impl HostRequest {
-    /// `None` for other routes, and for a request that a node refuses as malformed. `account` pays for the response.
+    /// `None` for other routes, and for a request that a node refuses as malformed. `account` pays for the
+    /// response.
     pub fn decode(request: &Request<Bytes>, account: &Account) -> Option<HostRequest> {
         let (path, method) = (request.uri().path(), request.method());
         let endpoint = Endpoint::parse(path).ok().filter(|endpoint| endpoint.allows(method))?;

@@ -17,7 +17,8 @@ use service::discovery::Revisions;
 use store::first_version::VersionScale;
 
 const REGISTRY_WEIGHT: u64 = 1 << 24;
-/// The registry's later revisions count once, so that the indexes of a restored ring are still exact in a double.
+/// The registry's later revisions count once, so that the indexes of a restored ring are still exact in a
+/// double.
 const WEIGHTED_REVISIONS_MAX: u64 = 1 << 27;
 
 /// The indexes of one result.
@@ -71,8 +72,8 @@ impl Indexing {
         })
     }
 
-    /// Whether no release can have issued this index yet. It may be from an earlier ring. Before its level was raised to 3,
-    /// a ring gave the plain sum, and clients may still have that.
+    /// Whether no release can have issued this index yet. It may be from an earlier ring. Before its level
+    /// was raised to 3, a ring gave the plain sum, and clients may still have that.
     fn is_in_future(self, index: u64) -> bool {
         index > self.of(self.now)
             || index < self.weight && index > Indexing { weight: 1, ..self }.of(self.now)
@@ -88,7 +89,8 @@ impl Indexing {
         self.has_large_revisions() && index >= self.of(self.changed_at)
     }
 
-    /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes with this floor.
+    /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes
+    /// with this floor.
     pub(crate) fn answer(self, index: u64) -> u64 {
         let last_change = self.of(self.agreed());
         let is_new = last_change > index || index > self.of(self.now);

@@ -188,7 +188,8 @@ fn indexes<T>(stored: &Stored<T>) -> Indexes {
     Indexes { create_index: stored.create_revision, modify_index: stored.mod_revision }
 }
 
-/// A machine without a record has its address and indexes from one of its instances, or else from its name and its checks.
+/// A machine without a record has its address and indexes from one of its instances, or else from its name
+/// and its checks.
 pub(super) fn node<'a>(machine: &'a Machine, instance: Option<&Instance>, datacenter: &'a str) -> Node<'a> {
     let record = machine.stored.as_ref().map(|stored| &stored.record);
     let own_address = || record.map_or(&machine.name, |record| &record.address).clone();

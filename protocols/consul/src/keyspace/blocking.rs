@@ -30,7 +30,8 @@ pub(crate) enum Woken {
 }
 
 impl Keyspace<'_> {
-    /// Waits until a record of `span` changes after `revision`, which the caller has just read. `authorize` is checked throughout.
+    /// Waits until a record of `span` changes after `revision`, which the caller has just read. `authorize`
+    /// is checked throughout.
     pub(crate) async fn wait(
         &self,
         span: &KeyRange,
@@ -66,7 +67,8 @@ impl Keyspace<'_> {
                 Err(error) => return Err(self.error(error)),
             }
         };
-        // A replica that lags has not seen all that the client has. An index that the ring has not reached is from an earlier ring.
+        // A replica that lags has not seen all that the client has. An index that the ring has not reached is
+        // from an earlier ring.
         let seen = if params.index <= watch.created_at() { params.index } else { 0 };
         loop {
             tokio::select! {
@@ -85,7 +87,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// The reader for the answer to a query that has waited. A stale one must not miss the change that has ended the wait.
+    /// The reader for the answer to a query that has waited. A stale one must not miss the change that has
+    /// ended the wait.
     pub(crate) fn reader_after(&self, woken: Woken, params: &Params) -> Reader<'_> {
         match (woken, params.consistency) {
             (Woken::Changed(revision), Consistency::Stale(_)) => {
@@ -95,8 +98,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// For a query of many records: waits if they have not changed since the client's index. Returns the reader for the answer, and that
-    /// index if they still have not.
+    /// For a query of many records: waits if they have not changed since the client's index. Returns the
+    /// reader for the answer, and that index if they still have not.
     pub(crate) async fn wait_for_range(
         &self,
         span: &KeyRange,

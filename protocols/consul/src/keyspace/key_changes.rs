@@ -66,7 +66,8 @@ impl KeyChanges {
         self.within(span).map(|(_, revision)| *revision).max().unwrap_or(self.known_after)
     }
 
-    /// What has happened to the visible records of `span` after `index`, for a query that has read them at `revision`.
+    /// What has happened to the visible records of `span` after `index`, for a query that has read them at
+    /// `revision`.
     pub(super) fn since(&self, span: &KeyRange, index: u64, revision: u64) -> Change {
         let later = self.within(span).filter(|(key, changed_at)| **changed_at > index && is_visible(key));
         match later.map(|(_, changed_at)| *changed_at).max() {

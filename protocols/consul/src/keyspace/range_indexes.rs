@@ -69,7 +69,8 @@ impl RangeIndexes {
         self.changes_up_to(read).await.since(span, index, read.revision)
     }
 
-    /// The changes up to the revision of `read` at least. They include later ones if the collection was written since.
+    /// The changes up to the revision of `read` at least. They include later ones if the collection was
+    /// written since.
     async fn changes_up_to(&self, read: ReadAt) -> MutexGuard<'_, KeyChanges> {
         let patience = read.consistency.index_patience(read.age);
         if self.begin(read.revision) < read.revision && !patience.is_zero() {
@@ -83,7 +84,8 @@ impl RangeIndexes {
         changes
     }
 
-    /// The revision up to which changes are known. The first query in a ring starts at the floor, which then need not rise.
+    /// The revision up to which changes are known. The first query in a ring starts at the floor, which then
+    /// need not rise.
     fn begin(&self, revision: u64) -> u64 {
         let ring = self.node.info().peers.as_ref().and_then(|peers| peers.ring());
         let mut changes = self.changes.lock();

@@ -35,7 +35,8 @@ const KEY_PAGE: PageBudget = PageBudget { keys_max: 16, ..PAGE };
 const RECORD_OVERHEAD_BYTES: usize = 256;
 /// A result of up to this size, with its JSON text, takes less memory than its query did while it waited.
 const SMALL_RESULT_BYTES_MAX: usize = 4 << 10;
-/// A longer wait for an index means that the floor is unavailable, which must not keep the slots from other requests.
+/// A longer wait for an index means that the floor is unavailable, which must not keep the slots from other
+/// requests.
 const SLOT_KEPT_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) struct Reader<'a> {
@@ -81,8 +82,8 @@ impl<'a> Reader<'a> {
 
     /// A reader that keeps the slot of a large result while it waits for the result's index.
     ///
-    /// One change ends many blocking queries, whose index may then take a write to the ring. Meanwhile, all of them would read their
-    /// values, and the later ones would be refused for lack of memory.
+    /// One change ends many blocking queries, whose index may then take a write to the ring. Meanwhile, all
+    /// of them would read their values, and the later ones would be refused for lack of memory.
     pub(super) fn keeping_slot(self) -> Reader<'a> {
         Reader { keeps_slot: true, ..self }
     }
@@ -177,7 +178,8 @@ impl<'a> Reader<'a> {
         Ok(self.sessions(KeyRange::one(layout::session_key(id))).await?.pop())
     }
 
-    /// The keys with a prefix, each cut after the first `separator` behind it. The keys below such a cut are skipped, not read.
+    /// The keys with a prefix, each cut after the first `separator` behind it. The keys below such a cut are
+    /// skipped, not read.
     pub(crate) async fn names(&mut self, prefix: &Key, separator: &[u8]) -> Result<Vec<Key>, Error> {
         let (mut names, mut rest) = (Vec::<Key>::new(), Some(layout::tree_span(prefix)));
         while let Some(span) = rest {
@@ -232,7 +234,8 @@ impl<'a> Reader<'a> {
 
     /// Whether a record of `span` may have been written or deleted after revision `index`.
     ///
-    /// If that has happened after the reader's revision, the reader restarts, so that its next read includes the change.
+    /// If that has happened after the reader's revision, the reader restarts, so that its next read includes
+    /// the change.
     pub(crate) async fn has_changed(&mut self, span: &KeyRange, index: u64) -> Result<bool, Error> {
         let counted = self.page(span.clone(), Projection::Count, PAGE).await?;
         if index >= self.revision {
@@ -248,7 +251,8 @@ impl<'a> Reader<'a> {
             Change::Unknown => {}
         }
         let is_large = counted.count > PAGE.keys_max || counted.next.is_some();
-        // The index is usually recent, so the history since then is shorter than a large range. Only the leader serves it.
+        // The index is usually recent, so the history since then is shorter than a large range. Only the
+        // leader serves it.
         if is_large
             && !self.consistency.is_stale()
             && let Ok(batch) = self.keyspace.collections().history(&self.keyspace.name, index, false).await

@@ -45,7 +45,8 @@ impl Keyspace<'_> {
         self.end_session(&session).await
     }
 
-    /// The first sessions of `span`, and the rest of the span if it has more. It is for the node's own work, and authorizes nothing.
+    /// The first sessions of `span`, and the rest of the span if it has more. It is for the node's own work,
+    /// and authorizes nothing.
     pub(crate) async fn session_page(
         &self,
         span: KeyRange,

@@ -22,7 +22,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pauses after conflicts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
-/// After a conflict, a node's writers of one key take turns. Otherwise each commit would cost a failed attempt of all the others.
+/// After a conflict, a node's writers of one key take turns. Otherwise each commit would cost a failed
+/// attempt of all the others.
 static TURNS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 
 impl Keyspace<'_> {
@@ -91,7 +92,8 @@ fn turn_of(operations: &[Operation]) -> &'static Mutex<()> {
     &TURNS[usize::from(hasher.finish().to_le_bytes()[0])]
 }
 
-/// Reads what the operations name. Each counts towards the limit, also if it repeats another, because each can return its entries.
+/// Reads what the operations name. Each counts towards the limit, also if it repeats another, because each
+/// can return its entries.
 async fn load(reader: &mut Reader<'_>, operations: &[Operation]) -> Result<Draft, Error> {
     let mut draft = Draft::default();
     let keys: Vec<&Key> = operations.iter().filter(|op| !op.verb.is_on_tree()).map(|op| &op.key).collect();

@@ -13,7 +13,8 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) enum Duty {
     /// It runs the check.
     Primary,
-    /// It runs the check less often, and only while it is critical, in case the primary cannot reach a target that has recovered.
+    /// It runs the check less often, and only while it is critical, in case the primary cannot reach a target
+    /// that has recovered.
     Standby,
 }
 
@@ -55,14 +56,16 @@ impl<'a> Assignment<'a> {
         self.candidates.iter().max_by_key(|c| c.hash.wrapping_mul(task)).is_some_and(|c| c.name == self.own)
     }
 
-    /// Whether a check calls a loopback address, and the runner that could reach it is gone. Its state then says nothing about its target.
+    /// Whether a check calls a loopback address, and the runner that could reach it is gone. Its state then
+    /// says nothing about its target.
     pub(crate) fn is_stranded(&self, probe: &ProbeRecord, local_to: Option<IpAddr>) -> bool {
         let was_local =
             probe.reached_by.parse().is_ok_and(|runner: SocketAddr| Some(runner.ip()) == local_to);
         was_local && self.candidates.iter().all(|c| c.ip != local_to)
     }
 
-    /// This runner's duty for a check. `local_to` is the machine whose loopback address the check calls: a runner there comes first.
+    /// This runner's duty for a check. `local_to` is the machine whose loopback address the check calls: a
+    /// runner there comes first.
     pub(crate) fn duty(&self, check: &Id, probe: &ProbeRecord, local_to: Option<IpAddr>) -> Option<Duty> {
         let check = hash(check);
         let rank = |c: &Candidate<'_>| {

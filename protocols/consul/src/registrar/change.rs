@@ -83,11 +83,13 @@ pub(crate) enum RegistryChange {
     RemoveNode,
     /// Sets the state and output of the TTL check with this ID, and restarts its TTL.
     Heartbeat(String, Status, String),
-    /// Registers the node as the host of an agent, and restarts the TTL of its health, unless this process of the agent has left.
+    /// Registers the node as the host of an agent, and restarts the TTL of its health, unless this process of
+    /// the agent has left.
     KeepHostAlive(NodeRecord, Option<String>),
     /// Removes the node and everything on it, if its agent is dead.
     RemoveDeadHost,
-    /// Removes the node and everything on it, if it is the host with this address. Records that this process of its agent has left.
+    /// Removes the node and everything on it, if it is the host with this address. Records that this process
+    /// of its agent has left.
     RemoveOwnHost(String, Option<String>),
 }
 

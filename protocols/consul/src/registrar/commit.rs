@@ -22,7 +22,8 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pauses after conflicts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 
-/// Applies a change on the Consul node `node`, and returns the registry before it. `api` has the permissions of the server.
+/// Applies a change on the Consul node `node`, and returns the registry before it. `api` has the permissions
+/// of the server.
 pub(crate) async fn apply(
     api: &Api,
     caller: &Caller,
@@ -49,8 +50,8 @@ pub(crate) async fn apply(
     }
 }
 
-/// Refuses registrations long before the nodes' copies overflow. This limit refuses no change of state, and an instance that exists can change
-/// its tags for longer than new ones are admitted.
+/// Refuses registrations long before the nodes' copies overflow. This limit refuses no change of state, and
+/// an instance that exists can change its tags for longer than new ones are admitted.
 async fn check_space(
     api: &Api,
     caller: &Caller,

@@ -69,7 +69,8 @@ pub(super) fn refuse_if_left(plan: &mut Plan<'_>, process: &str) -> Result<(), E
     Err(Error::from(report).with_status(StatusCode::GONE))
 }
 
-/// Makes some more checks of a dead host critical, so that its instances do not return with their states from before. `None` if all are.
+/// Makes some more checks of a dead host critical, so that its instances do not return with their states from
+/// before. `None` if all are.
 pub(crate) fn reset_checks<'r>(registry: &'r Registry, node: &str) -> Option<Plan<'r>> {
     registry.host_health(node).filter(|health| health.is_expired)?;
     let mut ids =

@@ -22,7 +22,8 @@ use store::{CollectionEdit, Key, LeaseId};
 const TXN_KEYS_MAX: usize = 64;
 const ROUND_KEYS_MAX: usize = 1024;
 
-/// Conditional writes. Deletions go first and alone, because a node whose memory is full may accept nothing else.
+/// Conditional writes. Deletions go first and alone, because a node whose memory is full may accept nothing
+/// else.
 #[derive(Default)]
 pub(crate) struct Corrections {
     deletions: Vec<Op>,

@@ -68,7 +68,8 @@ impl Reaper {
             .filter(|id| removes_hosts || !id.local.is_empty())
             .take(BATCH_MAX)
             .collect();
-        // A ring without room for changes of health still deletes, but refuses a lease, as it refuses the write of a recovery.
+        // A ring without room for changes of health still deletes, but refuses a lease, as it refuses the
+        // write of a recovery.
         if !instances.is_empty() && collections.grant(&collection(), None, 1).await.is_err() {
             return self.0.values_mut().for_each(|since| since.at = Instant::now());
         }

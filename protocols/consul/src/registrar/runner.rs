@@ -113,7 +113,8 @@ impl Runner {
         }
     }
 
-    /// One runner ends the sessions whose checks have failed. With the last check the runners go too, so then every node does.
+    /// One runner ends the sessions whose checks have failed. With the last check the runners go too, so then
+    /// every node does.
     async fn end_sessions(&self) -> ! {
         let (caller, indexes) = (Caller::default(), RangeIndexes::new(&self.api));
         let keyspace = Keyspace::new(&self.api, &caller, &indexes);

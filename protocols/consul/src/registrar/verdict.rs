@@ -72,7 +72,8 @@ mod tests {
     use Verdict::{HandOver, Nothing, Refute, Write};
     use formats::discovery::records::ProbeThresholds;
 
-    /// `+` is a success, `-` an error response and `?` no response. They are 40 s apart, and the stored state stays.
+    /// `+` is a success, `-` an error response and `?` no response. They are 40 s apart, and the stored state
+    /// stays.
     fn verdicts(duty: Duty, status: Status, probe: &ProbeRecord, results: &str) -> Vec<Verdict> {
         let (check, mut judge) =
             (CheckRecord { status, output: "old".into(), ..CheckRecord::default() }, Judge::default());

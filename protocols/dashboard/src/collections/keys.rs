@@ -50,7 +50,8 @@ async fn remaining_ms(reader: &mut Reader<'_>, lease: LeaseId) -> Result<Option<
     Ok(if let LeaseState::Live(view) = state { Some(view.remaining_ms) } else { None })
 }
 
-/// One page of keys. With `folders`, the keys that share the next part of their path are one entry, and are not read.
+/// One page of keys. With `folders`, the keys that share the next part of their path are one entry, and are
+/// not read.
 pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let prefix = field(body, "prefix");
     let limit = body["keys_max"].as_u64().unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX);

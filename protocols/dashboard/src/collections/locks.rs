@@ -32,8 +32,8 @@ fn lock_name(key: &Key, lease: LeaseId) -> Option<&str> {
     locks::lock_name(KeyFacts { key: key.as_bytes(), lease: lease.0, create_revision: 0 })
 }
 
-/// The holder and the first waiters of a lock, or `None` if it has just been released. Any key under the lock's name
-/// takes a place in its queue; `is_queued` marks those that are there to get the lock.
+/// The holder and the first waiters of a lock, or `None` if it has just been released. Any key under the
+/// lock's name takes a place in its queue; `is_queued` marks those that are there to get the lock.
 async fn lock_json(
     reader: &mut Reader<'_>,
     name: &str,
@@ -66,7 +66,8 @@ async fn lock_json(
     }))
 }
 
-/// All keys of a range that queue for a lock, found through their leases. `None` if there are too many leases, or they cannot be read.
+/// All keys of a range that queue for a lock, found through their leases. `None` if there are too many
+/// leases, or they cannot be read.
 async fn queued_keys(
     reader: &mut Reader<'_>,
     span: &KeyRange,

@@ -74,7 +74,8 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
     )
 }
 
-/// The services whose names have the request's `prefix`, each with the number of its instances in each state of health.
+/// The services whose names have the request's `prefix`, each with the number of its instances in each state
+/// of health.
 pub(super) async fn summary(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let prefix = field(body, "prefix");
     let view = reader.catalog(&KeyRange::prefix(prefix.as_bytes())).await.map_err(|e| api_error_json(&e))?;

@@ -135,8 +135,8 @@ impl<'a> Executor<'a> {
         check_length(n, self.info.batch_operations_max).map_err(ApiError::from)
     }
 
-    /// Lets the key's leader evaluate the edit. Where the store's semantics differ from Scalaris', the edit is evaluated here
-    /// instead, and its result is written unless the key has changed.
+    /// Lets the key's leader evaluate the edit. Where the store's semantics differ from Scalaris', the edit
+    /// is evaluated here instead, and its result is written unless the key has changed.
     async fn edit(&self, key: &str, edit: &Edit, first: Change) -> Result<Outcome, ApiError> {
         let is_evaluated_here = self.equality.needs_stored_list(&first);
         for _ in 0..EDIT_ATTEMPTS_MAX {

@@ -13,7 +13,8 @@ use store::{Change, Data, Value};
 pub enum Equality {
     /// Values of different types differ, as in the store.
     Typed,
-    /// A string also equals the list of its code points, except inside an object, where Erlang clients tag lists.
+    /// A string also equals the list of its code points, except inside an object, where Erlang clients tag
+    /// lists.
     Erlang,
 }
 
@@ -24,7 +25,8 @@ impl Equality {
         elements(remove).any(|element| matches!(element, View::String(_) | View::List(_)))
     }
 
-    /// Rewrites the values that `change` compares into the forms in which they are stored, so that the store finds them.
+    /// Rewrites the values that `change` compares into the forms in which they are stored, so that the store
+    /// finds them.
     pub(super) fn resolve(self, change: Change, stored: Option<&Value>) -> Change {
         if self.needs_stored_list(&change)
             && let Change::AddDelOnList { add, remove } = &change
@@ -99,8 +101,8 @@ pub fn read_part(list: &Value, part: Part) -> Outcome {
     value.map_or(Outcome::EmptyList, |value| Outcome::Part { value, length })
 }
 
-/// How many elements precede a sublist, and how many it has. A start outside the list moves to its edge if the walk leads
-/// into the list.
+/// How many elements precede a sublist, and how many it has. A start outside the list moves to its edge if
+/// the walk leads into the list.
 fn span(length: usize, start: i64, walk: i64) -> (usize, usize) {
     let magnitude = |n: i64| usize::try_from(n.unsigned_abs()).unwrap_or(usize::MAX);
     if walk >= 0 {
@@ -121,7 +123,8 @@ fn span(length: usize, start: i64, walk: i64) -> (usize, usize) {
     }
 }
 
-/// The first `count` elements, in reverse order. It works in blocks, because a view is many times larger than a small element.
+/// The first `count` elements, in reverse order. It works in blocks, because a view is many times larger than
+/// a small element.
 fn reversed(mut elements: Elements<'_>, count: usize) -> Value {
     const BLOCK: usize = 1024;
     let mut blocks = Vec::new();

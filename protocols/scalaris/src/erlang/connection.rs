@@ -35,12 +35,15 @@ use tokio::time::{Instant, timeout};
 
 /// Buffer space for one read.
 const READ_BYTES: usize = 2 << 10;
-/// A large frame holds its memory while it arrives, so it must arrive within this time: that of 64 MiB at 2 Mbit/s.
+/// A large frame holds its memory while it arrives, so it must arrive within this time: that of 64 MiB at 2
+/// Mbit/s.
 const LARGE_FRAME_TIME_MAX: Duration = Duration::from_mins(5);
-/// How long a closing connection's input is discarded. Closing with unread input could destroy the last responses.
+/// How long a closing connection's input is discarded. Closing with unread input could destroy the last
+/// responses.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The sending side of a connection, and what its calls share. It closes when the reader and all calls have dropped it.
+/// The sending side of a connection, and what its calls share. It closes when the reader and all calls have
+/// dropped it.
 struct Connection {
     server: Arc<ServerState>,
     core: CoreHandle,

@@ -55,7 +55,8 @@ enum Style {
 }
 
 impl Envelope {
-    /// Parses a frame without its length, or the start of one. `None` if it is malformed, or a message that is ignored.
+    /// Parses a frame without its length, or the start of one. `None` if it is malformed, or a message that
+    /// is ignored.
     pub(crate) fn parse(frame: &[u8], node: &LocalNode) -> Option<Envelope> {
         let mut reader = Reader(frame);
         reader.expect(PASS_THROUGH)?;

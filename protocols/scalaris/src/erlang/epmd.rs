@@ -67,7 +67,8 @@ pub(crate) struct PortMapper {
 }
 
 impl PortMapper {
-    /// Makes the first attempt. A failure is only a warning, because clients that are given the port need no epmd.
+    /// Makes the first attempt. A failure is only a warning, because clients that are given the port need no
+    /// epmd.
     pub(crate) async fn start(addr: SocketAddr, own: Registration) -> PortMapper {
         let role = acquire(addr, &own).await.inspect_err(|e| warn_unavailable(addr, e)).ok();
         PortMapper { addr, own, role }

@@ -10,7 +10,8 @@ use store::Value;
 
 const LIMITS: CallLimits = CallLimits { inflated_bytes_max: 64 << 20, operations_max: 1000 };
 
-/// Decodes `bytes` as a handshake, a frame, the arguments of a transaction, and a value. Panics only if a decoder violates its contract.
+/// Decodes `bytes` as a handshake, a frame, the arguments of a transaction, and a value. Panics only if a
+/// decoder violates its contract.
 #[doc(hidden)]
 pub fn fuzz(account: &Account, bytes: &[u8]) {
     NameMessage::parse(bytes);

@@ -12,14 +12,16 @@ use subtle::ConstantTimeEq;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Extended references, pids and ports, funs, bit strings, new floats, UTF-8 atoms, maps, big creation and handshake version 6.
+/// Extended references, pids and ports, funs, bit strings, new floats, UTF-8 atoms, maps, big creation and
+/// handshake version 6.
 const MANDATORY_25: u64 = 0x0107_0f94;
 const UNLINK_ID: u64 = 1 << 25;
 const MANDATORY_25_DIGEST: u64 = 1 << 26;
 const SPAWN: u64 = 1 << 32;
 const NAME_ME: u64 = 1 << 33;
 const V4_NC: u64 = 1 << 34;
-/// Without the flags for publishing, monitors, atom caches and fragments, the node is hidden and gets only simple frames.
+/// Without the flags for publishing, monitors, atom caches and fragments, the node is hidden and gets only
+/// simple frames.
 const FLAGS: u64 = MANDATORY_25 | UNLINK_ID | MANDATORY_25_DIGEST | SPAWN | V4_NC;
 /// A name is an atom, and so is this node's name with the client's host.
 const NAME_BYTES_MAX: usize = 255;

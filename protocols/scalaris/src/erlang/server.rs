@@ -29,7 +29,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const UNRESPONSIVE_MAX: Duration = Duration::from_mins(1);
 /// How long calls in flight may take after the shutdown began.
 const DRAIN_MAX: Duration = Duration::from_secs(6);
-/// A frame may be this many times the largest value. A long string takes two bytes per character, and a call may have two values.
+/// A frame may be this many times the largest value. A long string takes two bytes per character, and a call
+/// may have two values.
 const FRAME_VALUES: usize = 4;
 /// Space for keys, logs and request lists, however small the limit on values is.
 const FRAME_OVERHEAD_BYTES: usize = 1 << 20;
@@ -57,8 +58,8 @@ pub struct ServerSetup {
 }
 
 impl Server {
-    /// Takes over `listener`, and makes it findable through epmd at `epmd_port`, unless that is `None`. A `name` without a host
-    /// gets the `advertised` address.
+    /// Takes over `listener`, and makes it findable through epmd at `epmd_port`, unless that is `None`. A
+    /// `name` without a host gets the `advertised` address.
     pub async fn new(
         listener: TcpListener,
         name: &str,
@@ -96,8 +97,8 @@ impl Server {
         self.names.full()
     }
 
-    /// Returns what the event loop runs in order to serve clients, and a future that serves epmd until the shutdown and then waits
-    /// for the calls in flight. Must be called in the runtime for expensive work.
+    /// Returns what the event loop runs in order to serve clients, and a future that serves epmd until the
+    /// shutdown and then waits for the calls in flight. Must be called in the runtime for expensive work.
     pub fn start(self, setup: ServerSetup) -> (ClientListener, impl Future<Output = ()> + Send + use<>) {
         let ServerSetup { api, cookie, user, opened, shutdown } = setup;
         let sources = sources(&api);
@@ -138,7 +139,8 @@ impl Server {
     }
 }
 
-/// A node that requires a login has a secret cookie, which is a credential. A client needs epmd in order to present it.
+/// A node that requires a login has a secret cookie, which is a credential. A client needs epmd in order to
+/// present it.
 fn sources(api: &Api) -> Sources {
     let access = &api.info().access;
     if access.has_users() { Sources::Any } else { access.sources().clone() }
@@ -198,7 +200,8 @@ impl ServerState {
     }
 }
 
-/// This port takes at most a quarter of the file descriptors, because the client port and the peers need the rest.
+/// This port takes at most a quarter of the file descriptors, because the client port and the peers need the
+/// rest.
 fn connections_max(configured: usize) -> u32 {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     u32::try_from(configured.min(files.unwrap_or(usize::MAX) / 4)).unwrap_or(u32::MAX)

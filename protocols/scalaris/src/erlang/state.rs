@@ -29,7 +29,8 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// The identity that the cookie stands for. It is looked up for each call, so that it follows the users file.
+    /// The identity that the cookie stands for. It is looked up for each call, so that it follows the users
+    /// file.
     pub(crate) fn caller(&self) -> Result<Caller, Diagnostic> {
         self.api.info().access.caller_named(self.user.as_deref())
     }

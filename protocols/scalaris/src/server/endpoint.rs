@@ -72,8 +72,8 @@ impl Server {
         })
     }
 
-    /// Returns the JSON response for the core's `reply`, and records `took` as the latency. It is byte-for-byte identical to that of
-    /// [`Server::answer_calls`].
+    /// Returns the JSON response for the core's `reply`, and records `took` as the latency. It is
+    /// byte-for-byte identical to that of [`Server::answer_calls`].
     pub(crate) fn render(&self, CompletedCall { call, reply, took }: CompletedCall) -> String {
         let result = direct_outcome(&call.key, call.is_read, reply)
             .map_err(Error::from)

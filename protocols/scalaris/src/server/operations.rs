@@ -64,8 +64,8 @@ impl Server {
         Ok(Json::object([("tlog", Json::String(token_of_log(&log))), ("results", Json::Array(results))]))
     }
 
-    /// Deletes a key. The delete is one consensus decision for all replicas, so the response counts either all of
-    /// them or none.
+    /// Deletes a key. The delete is one consensus decision for all replicas, so the response counts either
+    /// all of them or none.
     pub(super) async fn delete(&self, key: &str, timeout: Duration) -> Result<Json, Error> {
         let replicas = usize::from(node_status(&self.api).await?.replication_factor);
         let counted = |n: usize, word: &str| {

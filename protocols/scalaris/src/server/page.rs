@@ -47,7 +47,8 @@ impl Server {
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
     pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: Bytes) -> String {
         let account = self.api.account();
-        // The parser cannot wait for the memory of its two copies. If there is no room, it reports that itself.
+        // The parser cannot wait for the memory of its two copies. If there is no room, it reports that
+        // itself.
         _ = account.with_room(|| account.reserve(Class::Requests, 2 * body.len())).await;
         let calls =
             envelope::calls_within(page, kind, body, &|bytes| Ok(account.hold(Class::Requests, bytes)?));

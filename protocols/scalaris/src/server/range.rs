@@ -26,7 +26,8 @@ use service::error::{closed, explain};
 use std::net::SocketAddr;
 use tokio::time::timeout;
 
-/// How long the other processes may take: [`LOCAL_TIMEOUT`], and the handshakes and the call over a distant link.
+/// How long the other processes may take: [`LOCAL_TIMEOUT`], and the handshakes and the call over a distant
+/// link.
 const TIMEOUT: Duration = Duration::from_secs(7);
 /// How long one process may take to read its own memory.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -43,7 +44,8 @@ struct RangeScan {
 }
 
 impl Server {
-    /// Lists the entries from `from` to `to` across the ring, or only in this process. Equal positions mean the whole ring.
+    /// Lists the entries from `from` to `to` across the ring, or only in this process. Equal positions mean
+    /// the whole ring.
     pub(super) async fn range_read(
         &self,
         from: Position,
@@ -113,7 +115,8 @@ impl Server {
             .header(HOST, client_addr.to_string())
             .header(CONNECTION, "close");
         let secure = self.info().tls().cloned();
-        // A caller's certificate or cookie cannot be passed on. This node has authorized the call, and makes it in its own name.
+        // A caller's certificate or cookie cannot be passed on. This node has authorized the call, and makes
+        // it in its own name.
         let own_token = if secure.is_some() { self.info().access.nodes_token() } else { None };
         if let Some(token) = self.api.handle().caller().token().or(own_token.as_deref()) {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));

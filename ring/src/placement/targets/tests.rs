@@ -75,8 +75,8 @@ struct Churn {
     movement: usize,
 }
 
-/// Starts with `size` equal nodes in equal zones (0 for none). In each round a random node leaves and a new one
-/// joins its zone, in either order.
+/// Starts with `size` equal nodes in equal zones (0 for none). In each round a random node leaves and a new
+/// one joins its zone, in either order.
 fn churn(seed: u64, size: usize, zones: usize, rounds: usize) -> Churn {
     let p = partitions(3, Partitions::COUNT_DEFAULT);
     let mut seeds = mix(seed) >> 1..;

@@ -28,7 +28,8 @@ const LOSS_REPORTED_FOR: Duration = Duration::from_hours(1);
 const MEMORY_DIVISOR: usize = 256;
 const BUFFER_BYTES_MIN: usize = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 16 << 20;
-/// A transaction's lines arrive at once. So the buffer may grow to this multiple, unless a write has failed or takes this long.
+/// A transaction's lines arrive at once. So the buffer may grow to this multiple, unless a write has failed
+/// or takes this long.
 const BURST_FACTOR: usize = 8;
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
 

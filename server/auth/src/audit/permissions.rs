@@ -4,7 +4,8 @@ use crate::ring_users::{Record, RingUser, Role};
 use crate::users_file::UserEntry;
 use serde_json::{Value as Json, json};
 
-/// The permissions in a record of the ring's own collection, if it is a user or a role. They include no credential.
+/// The permissions in a record of the ring's own collection, if it is a user or a role. They include no
+/// credential.
 pub(super) fn of_record(key: &[u8], record: &[u8]) -> Option<Json> {
     let (entry, roles) = if RingUser::name_in(key).is_some() {
         RingUser::decode(record).map(|user| (user.entry, user.roles))?

@@ -48,7 +48,8 @@ fn range_listing<'a>(collection: Option<&'a Key>, span: &'a KeyRange) -> Option<
     matches!(target, Target::Range(_)).then_some(Entry { action: "list", collection, target })
 }
 
-/// One of Consul's keys is a range, because its flags and its lock are in records that extend it by a zero byte.
+/// One of Consul's keys is a range, because its flags and its lock are in records that extend it by a zero
+/// byte.
 fn target_of(span: &KeyRange) -> Target<'_> {
     let from = span.from.as_bytes();
     match &span.until {
@@ -180,7 +181,8 @@ fn describe_commit(transaction: &TxRequest, reply: Option<&Reply>, outcome: Outc
     }
 }
 
-/// The branch that ran, and the writes that a failed comparison has prevented. Without a result, both branches.
+/// The branch that ran, and the writes that a failed comparison has prevented. Without a result, both
+/// branches.
 fn describe_txn(
     collection: &Key,
     txn: &Txn,

@@ -135,7 +135,8 @@ impl Pass {
         Ok(OpenLink { reader, header, counted })
     }
 
-    /// Checks that the open link is the expected one. Its header tells that for most wrong files, before any entry is used.
+    /// Checks that the open link is the expected one. Its header tells that for most wrong files, before any
+    /// entry is used.
     fn check_place(&self, header: &Header, sha256: Option<[u8; 32]>) -> Result<(), BrokenLink> {
         if self.number == self.point.last {
             let is_same = *header == self.newer

@@ -22,7 +22,8 @@ use store::backup::{BackupEntry, BackupPosition};
 use store::delta::{BackupChange, ListedScope};
 use store::{Key, LeaseId};
 
-/// A newer link has put or deleted the name. Any other value in the table is the number of the delta whose list wants the name.
+/// A newer link has put or deleted the name. Any other value in the table is the number of the delta whose
+/// list wants the name.
 const SETTLED: u16 = 0;
 
 /// A [`BackupPosition`] that borrows its keys.
@@ -137,7 +138,8 @@ impl Survivors {
         self.partitions.count()
     }
 
-    /// Takes note of a change of the delta with this number. Returns the entry that it puts, if that survives.
+    /// Takes note of a change of the delta with this number. Returns the entry that it puts, if that
+    /// survives.
     pub(super) fn apply(&mut self, change: BackupChange, number: u32) -> Option<BackupEntry> {
         match change {
             BackupChange::Put(entry) => {
@@ -169,7 +171,8 @@ impl Survivors {
         None
     }
 
-    /// Returns `None` if newer links have decided on the name. Otherwise it returns the delta that wants it, if any.
+    /// Returns `None` if newer links have decided on the name. Otherwise it returns the delta that wants it,
+    /// if any.
     fn settle(&mut self, name: EntryName<'_>) -> Option<Option<u16>> {
         match self.names.entry(&name) {
             Entry::Occupied(mut known) => match known.insert(SETTLED) {
@@ -197,7 +200,8 @@ impl Survivors {
         }
     }
 
-    /// After the base, the first delta that keeps a name for which no entry was found. The chain then lacks a write.
+    /// After the base, the first delta that keeps a name for which no entry was found. The chain then lacks a
+    /// write.
     pub(super) fn first_unmatched_list(&self) -> Option<u32> {
         self.names.values().filter(|state| *state != SETTLED).chain(self.contradicted).min().map(u32::from)
     }

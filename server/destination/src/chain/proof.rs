@@ -26,10 +26,12 @@ impl Tip {
 }
 
 impl ChainJob<'_> {
-    /// Lists the destination as a restore does. That must find this link, and choose it or a later point that lacks no file.
+    /// Lists the destination as a restore does. That must find this link, and choose it or a later point that
+    /// lacks no file.
     pub fn find_gap(&self, id: LinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
         let Some(first) = self.list_for_gap(id, now_s)? else { return Ok(None) };
-        // A listing is not one instant. It can have the receipt of a delta that is being written, and lack the delta.
+        // A listing is not one instant. It can have the receipt of a delta that is being written, and lack
+        // the delta.
         Ok(self.list_for_gap(id, now_s)?.filter(|again| again.cause == first.cause))
     }
 
@@ -88,8 +90,8 @@ impl ChainJob<'_> {
         if end.is_some_and(|end| end.sha256() == id.sha256) { Ok(()) } else { Err(self.replaced(&id.file())) }
     }
 
-    /// A file that is listed but not served, while others are, is as good as lost. It may have been archived, for
-    /// example. Throttling proves nothing, because S3 throttles each range of names on its own.
+    /// A file that is listed but not served, while others are, is as good as lost. It may have been archived,
+    /// for example. Throttling proves nothing, because S3 throttles each range of names on its own.
     fn verify_link(&self, name: &str) -> Result<Summary, Diagnostic> {
         let is_unserved = |result: &Result<Summary, Diagnostic>| {
             result.as_ref().is_err_and(|error| {

@@ -88,7 +88,8 @@ impl<'a> Call<'a> {
         Call { silence_max, ..self }
     }
 
-    /// Marks the request that makes an object exist. A bucket's policy may allow it only with `If-None-Match`.
+    /// Marks the request that makes an object exist. A bucket's policy may allow it only with
+    /// `If-None-Match`.
     pub(super) fn creating(self) -> Call<'a> {
         Call { creates_object: true, ..self }
     }
@@ -115,7 +116,8 @@ pub(super) struct S3Client {
     skew_s: AtomicI64,
     /// Whether the server has refused `If-None-Match` as not implemented.
     lacks_conditions: AtomicBool,
-    /// Its thread also drives the idle connections, and so sees when the server closes one. Only dropping takes it.
+    /// Its thread also drives the idle connections, and so sees when the server closes one. Only dropping
+    /// takes it.
     runtime: Option<Runtime>,
 }
 
@@ -176,7 +178,8 @@ impl S3Client {
             {
                 Ok(None)
             }
-            // An attempt whose response was lost may have created it. An object with content is read back, which tells.
+            // An attempt whose response was lost may have created it. An object with content is read back,
+            // which tells.
             Err(e) if call.creates_object && e.is_existing_object() => Ok(None),
             Err(e) => Err(self.diagnose(call, e)),
         }

@@ -32,7 +32,8 @@ pub(super) fn start(client: &Arc<S3Client>, key: String) -> Result<Box<dyn Read>
     }))
 }
 
-/// Downloads whole objects of known sizes, several at a time. No further download begins after one has failed.
+/// Downloads whole objects of known sizes, several at a time. No further download begins after one has
+/// failed.
 pub(super) fn together(
     client: &Arc<S3Client>,
     prefix: &str,

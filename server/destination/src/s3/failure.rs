@@ -19,7 +19,8 @@ pub(super) struct S3Failure {
 }
 
 impl S3Failure {
-    /// Whether a write-once bucket has refused to change an object, as Cloudflare R2 and Google Cloud Storage report it.
+    /// Whether a write-once bucket has refused to change an object, as Cloudflare R2 and Google Cloud Storage
+    /// report it.
     pub(super) fn is_lock(&self) -> bool {
         ["ObjectLocked", "RetentionPolicy"].iter().any(|start| self.code.starts_with(start))
     }

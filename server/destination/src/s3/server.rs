@@ -66,12 +66,14 @@ impl Server {
         self.route.trust.is_some()
     }
 
-    /// The error of the proxy, if a refusal that lacks the server's own form can be the proxy's. In a tunnel, it cannot.
+    /// The error of the proxy, if a refusal that lacks the server's own form can be the proxy's. In a tunnel,
+    /// it cannot.
     pub(super) fn refusal_of_proxy(&self, status: StatusCode) -> Option<io::Error> {
         Some(self.route.forwarding_proxy()?.refused(status.as_u16()))
     }
 
-    /// Sends a request whose target is a path and a query. It has no timeout of its own, and follows no redirect.
+    /// Sends a request whose target is a path and a query. It has no timeout of its own, and follows no
+    /// redirect.
     pub(super) async fn send(&self, mut request: Request<Bytes>) -> io::Result<Response> {
         let authority = self.url.authority().map_or("", |authority| authority.as_str());
         let url = format!("{}://{authority}{}", self.url.scheme_str().unwrap_or_default(), request.uri());

@@ -341,7 +341,8 @@ fn the_variables_select_the_proxy() {
     }
 }
 
-/// Writes a file through a proxy that serves the tunnel itself. `AWS_CA_BUNDLE` names a self-signed certificate with CA:TRUE.
+/// Writes a file through a proxy that serves the tunnel itself. `AWS_CA_BUNDLE` names a self-signed
+/// certificate with CA:TRUE.
 fn write_through_tunnel(name: &str, last_year: i32, is_named: bool) -> Result<(), Diagnostic> {
     let folder = tempfile::tempdir().unwrap();
     let [certificate, key, other] = ["own.pem", "key.pem", "other.pem"].map(|file| folder.path().join(file));

@@ -16,12 +16,14 @@ use std::sync::Arc;
 const PART_BYTES_MIN: usize = 5 << 20;
 const PARTS_MAX: usize = 10_000;
 
-/// The size of all parts but the last, which Cloudflare R2 requires to be equal. It leaves room for twice the estimate.
+/// The size of all parts but the last, which Cloudflare R2 requires to be equal. It leaves room for twice the
+/// estimate.
 pub(crate) fn part_bytes(bytes_estimate: u64) -> usize {
     (usize::try_from(bytes_estimate).unwrap_or(usize::MAX) / (PARTS_MAX / 2)).max(PART_BYTES_MIN)
 }
 
-/// Aborts the multipart uploads of a key. Each attempt to start one makes at most one, so they fit into one page.
+/// Aborts the multipart uploads of a key. Each attempt to start one makes at most one, so they fit into one
+/// page.
 pub(super) fn abort_all(client: &S3Client, key: &str) -> Result<(), Diagnostic> {
     let list = Call::new(Method::Get, "", &[("uploads", ""), ("prefix", key)]);
     let open = client.document(&list, "ListMultipartUploadsResult")?;
@@ -70,7 +72,8 @@ impl<'a> ObjectUpload<'a> {
         let (call, is_repeated) = (Call::new(Method::Post, &self.key, &[("uploads", "")]), Cell::new(false));
         let begun = self.client.retried(|| {
             if is_repeated.replace(true) {
-                // An attempt whose response was lost has left an upload. It has no parts, so a failure here costs nothing.
+                // An attempt whose response was lost has left an upload. It has no parts, so a failure here
+                // costs nothing.
                 _ = abort_all(self.client, &self.key);
             }
             self.client.send_for_document(&call, "InitiateMultipartUploadResult")

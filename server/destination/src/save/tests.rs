@@ -152,7 +152,8 @@ fn a_requested_backup_relies_on_no_file_that_it_has_not_read() {
 #[test]
 fn thinning_spares_other_rings_and_what_it_cannot_decrypt() {
     let (mut f, [lost, retired, current]) = (Fixture::new(), [(); 3].map(|()| new_key()));
-    // The header of age has a random length. In a tiny file, that could look like a loss of data, whose backup would stay.
+    // The header of age has a random length. In a tiny file, that could look like a loss of data, whose
+    // backup would stay.
     let padding: Vec<u8> = (0..1000_u16).flat_map(u16::to_le_bytes).collect();
     let file = |ring, version| file_with(ring, version, Value::bytes(&padding));
     for sequence in 1..=18 {

@@ -80,7 +80,8 @@ impl Transcoder {
         account.trim_before_copying();
         let message = ResponseReader::new(response).next().await?.unwrap_or_default();
         offload::charge(message.len()).await;
-        // The text takes over the memory with which the message was built, so a call that has got this far is rarely refused.
+        // The text takes over the memory with which the message was built, so a call that has got this far is
+        // rarely refused.
         let held_bytes = account.held_bytes(Class::Responses);
         let surplus = account.force(Class::Responses, held_bytes / TEXT_SURPLUS_DIVISOR);
         let paid_bytes = Cell::new(held_bytes + surplus.bytes());
@@ -91,7 +92,8 @@ impl Transcoder {
         Ok(Body::new(self.write(kind, message, ["", end], &reserve).map_err(ApiError::from)?))
     }
 
-    /// A body with one line for each message of a stream. It waits for the first, so that an early error can set the HTTP status.
+    /// A body with one line for each message of a stream. It waits for the first, so that an early error can
+    /// set the HTTP status.
     pub async fn stream(
         &self,
         kind: MessageDescriptor,

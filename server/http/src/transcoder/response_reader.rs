@@ -38,7 +38,8 @@ impl ResponseReader {
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             match frame?.into_data() {
-                // A large message has a frame of its own. The encoder shares its memory, so it could not be buffered without a copy.
+                // A large message has a frame of its own. The encoder shares its memory, so it could not be
+                // buffered without a copy.
                 Ok(data) if self.buffer.is_empty() && is_one_message(&data) => {
                     return Ok(Some(data.slice(PREFIX_BYTES..)));
                 }

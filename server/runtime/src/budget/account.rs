@@ -28,9 +28,11 @@ pub(super) const CALL_BYTES: usize = 2 << 10;
 pub(super) const FREE_CALLS: usize = 32;
 /// The futures, buffers and subscriptions of a call that waits for changes.
 const WAITER_BYTES: usize = 12 << 10;
-/// Memory is scarce once less than this multiple of what clients hold is left. That is long before any call is refused.
+/// Memory is scarce once less than this multiple of what clients hold is left. That is long before any call
+/// is refused.
 const SCARCITY_FACTOR: usize = 8;
-/// A text request is copied this often after it was received: into parsed strings, into a message, and into a value.
+/// A text request is copied this often after it was received: into parsed strings, into a message, and into a
+/// value.
 const TEXT_COPIES: usize = 3;
 
 /// What the accounts of one connection share. Each open call has one reference to it.
@@ -133,7 +135,8 @@ impl Connection {
             && budget.holders.lock().contains_key(&waiters)
     }
 
-    /// Whether it should make way for a new connection: after a burst, it holds memory that it does not use and others lack.
+    /// Whether it should make way for a new connection: after a burst, it holds memory that it does not use
+    /// and others lack.
     pub fn is_wasteful(&self) -> bool {
         self.open_calls() <= FREE_CALLS
             && self.calls.lock().bytes > 3 * FREE_CALLS * CALL_BYTES
@@ -218,7 +221,8 @@ impl Call {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
         let budget = &self.origin.budget;
         if new > old {
-            // The operations of a batch run concurrently. Replies beyond the margin could not be converted to text anyway.
+            // The operations of a batch run concurrently. Replies beyond the margin could not be converted to
+            // text anyway.
             let is_concurrent = claim == Claim::Reply && state.responds_with_text;
             let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
             let holders = self.holders(state.tenant, class);
@@ -305,7 +309,8 @@ impl Account {
         &self.0.origin.budget
     }
 
-    /// Moves all that the account holds, and will hold, to another tenant. Returns `None` for the node's account.
+    /// Moves all that the account holds, and will hold, to another tenant. Returns `None` for the node's
+    /// account.
     fn update_tenant(&self, update: impl FnOnce(&mut Tenant)) -> Option<Tenant> {
         let (call, state) = (&*self.0, &mut *self.0.origin.is_client.then(|| self.0.state.lock())?);
         let before = state.tenant;
@@ -324,7 +329,8 @@ impl Account {
         Some(state.tenant)
     }
 
-    /// Declares that the call is a watch, which has to end if it [stalls](super::Stall). Call it before any response is counted.
+    /// Declares that the call is a watch, which has to end if it [stalls](super::Stall). Call it before any
+    /// response is counted.
     pub fn begin_watch(&self) {
         let state = self.0.state.lock();
         // Bytes must be released from the holder that has taken them.
@@ -333,7 +339,8 @@ impl Account {
         }
     }
 
-    /// Wakes the task of the watch's connection, and returns how many [turns](Connection::note_turn) it has had.
+    /// Wakes the task of the watch's connection, and returns how many [turns](Connection::note_turn) it has
+    /// had.
     pub(super) fn ask_for_turn(&self) -> usize {
         let (count, task) = &mut *self.0.origin.turns.lock();
         if let Some(task) = task.take() {
@@ -383,7 +390,8 @@ impl Account {
         AuditedRequest::begin(source, user, request)
     }
 
-    /// Charges the call to a user. Any other caller changes nothing, so work with the node's permissions stays the user's.
+    /// Charges the call to a user. Any other caller changes nothing, so work with the node's permissions
+    /// stays the user's.
     #[inline]
     pub fn charge_to_user(&self, caller: &Caller) {
         if caller.is_user() {
@@ -393,7 +401,8 @@ impl Account {
         }
     }
 
-    /// Declares that the node requires a login, which the call lacks so far. Nothing is lost for its sake until it has a user.
+    /// Declares that the node requires a login, which the call lacks so far. Nothing is lost for its sake
+    /// until it has a user.
     pub fn expect_login(&self) {
         self.0.state.lock().is_read_only = true;
     }
@@ -418,7 +427,8 @@ impl Account {
         self.update_tenant(|tenant| tenant.key_space = tenant.key_space.max(UPLOADS));
     }
 
-    /// Charges the call to the keys of a request. Returns its tenant, and how much of its deadline has passed in queues.
+    /// Charges the call to the keys of a request. Returns its tenant, and how much of its deadline has passed
+    /// in queues.
     #[inline]
     pub(crate) fn begin_operation(&self, request: &Request) -> (Option<Tenant>, Duration) {
         let tenant =
@@ -469,7 +479,8 @@ impl Account {
         grant
     }
 
-    /// Takes the memory for a stream, or for a call that waits without a deadline, whose keys have `key_bytes`.
+    /// Takes the memory for a stream, or for a call that waits without a deadline, whose keys have
+    /// `key_bytes`.
     pub fn reserve_waiter(&self, key_bytes: usize) -> Result<Grant, Diagnostic> {
         // The request, the watcher and the hub each have the keys.
         self.reserve(Class::Waiters, WAITER_BYTES + 3 * key_bytes)
@@ -494,15 +505,18 @@ impl Account {
         Ok(())
     }
 
-    /// Holds the memory for the copies of a request in a text encoding, and for the trees that it is parsed into.
+    /// Holds the memory for the copies of a request in a text encoding, and for the trees that it is parsed
+    /// into.
     pub fn hold_text(&self, text_bytes: usize, tree_bytes: usize) -> Result<(), Diagnostic> {
         let copies = if text_bytes < json_scan::SCANNED_BYTES_MIN { 0 } else { TEXT_COPIES };
         self.hold(Class::Requests, tree_bytes.saturating_add(copies * text_bytes))
     }
 
-    /// Holds the memory for a message with values of this size, and for its encoding. Call it before the message is built.
+    /// Holds the memory for a message with values of this size, and for its encoding. Call it before the
+    /// message is built.
     ///
-    /// A binary encoding keeps other calls out, but need not fit, because it replaces the message at once. Text has to fit.
+    /// A binary encoding keeps other calls out, but need not fit, because it replaces the message at once.
+    /// Text has to fit.
     pub fn hold_response(&self, value_bytes: usize) -> Result<(), Diagnostic> {
         if value_bytes == 0 {
             return Ok(());
@@ -517,8 +531,8 @@ impl Account {
         call.resize(state, class, [required, total], Claim::Forced)
     }
 
-    /// Returns freed memory to the system, if it is short and the call is large. Call it before a response is encoded, or a parsed
-    /// request is executed.
+    /// Returns freed memory to the system, if it is short and the call is large. Call it before a response is
+    /// encoded, or a parsed request is executed.
     ///
     /// The earlier copies of its values would otherwise stay resident, although nothing counts them any more.
     pub fn trim_before_copying(&self) {
@@ -532,7 +546,8 @@ impl Account {
         self.0.state.lock().responds_with_text = true;
     }
 
-    /// If the response is text, the most bytes of values for which [`Account::hold_response`] would succeed in an idle node.
+    /// If the response is text, the most bytes of values for which [`Account::hold_response`] would succeed
+    /// in an idle node.
     pub fn text_value_bytes_max(&self) -> Option<usize> {
         let is_text = self.0.state.lock().responds_with_text;
         is_text.then(|| self.budget().lone_text_bytes_max() / 2)
@@ -543,7 +558,8 @@ impl Account {
         self.0.state.lock().held[class.index()]
     }
 
-    /// Declares that the values in the core's replies become trees of `kvnode.v1.Value`, which are held as the replies arrive.
+    /// Declares that the values in the core's replies become trees of `kvnode.v1.Value`, which are held as
+    /// the replies arrive.
     pub fn expect_value_trees(&self) {
         self.0.state.lock().builds_value_trees = true;
     }
@@ -568,7 +584,8 @@ impl Account {
         slot
     }
 
-    /// Lets the call wait for slots until the deadline that its client has set, if that is later than the node's.
+    /// Lets the call wait for slots until the deadline that its client has set, if that is later than the
+    /// node's.
     pub fn set_deadline(&self, timeout: Duration) {
         self.0.state.lock().patience = timeout;
     }
@@ -635,9 +652,11 @@ impl Grant {
         self.set(bytes, Claim::Shared)
     }
 
-    /// Like [`Grant::resize`], for a request that has yet to arrive, and for which no history is discarded so far.
+    /// Like [`Grant::resize`], for a request that has yet to arrive, and for which no history is discarded so
+    /// far.
     ///
-    /// If history would have to give way to `bytes`, it takes only the `buffer_bytes` that receive the request.
+    /// If history would have to give way to `bytes`, it takes only the `buffer_bytes` that receive the
+    /// request.
     pub fn resize_ahead(&mut self, bytes: usize, buffer_bytes: usize) -> Result<(), Diagnostic> {
         let claim = |is_urgent| Claim::Patient { is_urgent, is_arriving: true };
         let Err(report) = self.set(bytes, claim(false)) else { return Ok(()) };
@@ -699,12 +718,14 @@ impl AsRef<[u8]> for GrantedBytes {
     }
 }
 
-/// Charges events that many watchers share once to each of their tenants, so that no tenant pays for another's slow watchers.
+/// Charges events that many watchers share once to each of their tenants, so that no tenant pays for
+/// another's slow watchers.
 #[derive(Clone, Debug, Default)]
 pub struct SharedGrant(FxHashMap<Tenant, Option<Bytes>>);
 
 impl SharedGrant {
-    /// Returns `events`, which count as `size_bytes` until their last clone is dropped. `None` if the tenant has no room for them.
+    /// Returns `events`, which count as `size_bytes` until their last clone is dropped. `None` if the tenant
+    /// has no room for them.
     pub fn attach(&mut self, account: &Account, events: &Bytes, size_bytes: usize) -> Option<Bytes> {
         let tenant = account.0.state.lock().tenant;
         let reserve = || Some(account.reserve(Class::Events, size_bytes).ok()?.attach_to(events.clone()));

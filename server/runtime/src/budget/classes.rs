@@ -94,11 +94,13 @@ impl Class {
 /// A kind of work of which only so much runs at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
-    /// Reading or rendering a page. The core builds all the pages that one leadership check confirms in one step.
+    /// Reading or rendering a page. The core builds all the pages that one leadership check confirms in one
+    /// step.
     Page,
     /// A read of several pages: a range, a hash or a snapshot.
     Scan,
-    /// Assembling a range of several megabytes. Many at once would take each other's memory, and all fail halfway.
+    /// Assembling a range of several megabytes. Many at once would take each other's memory, and all fail
+    /// halfway.
     LargeRange,
     /// Reading a batch of history. It does not wait behind scans, or its watcher would fall further behind.
     History,

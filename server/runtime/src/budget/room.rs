@@ -83,8 +83,8 @@ impl Budget {
             (0..=HISTORY_STEPS).map(|step| history_bytes * step / HISTORY_STEPS).find(fits)
         };
         let Some(beside_others_bytes) = history_needed(watch_bytes, 0) else { return Prospect::None };
-        // The other calls may be reads, or may have stalled. Each trim for their sake would admit more of them.
-        // But they must not keep a write out, so an urgent request no longer expects them to end.
+        // The other calls may be reads, or may have stalled. Each trim for their sake would admit more of
+        // them. But they must not keep a write out, so an urgent request no longer expects them to end.
         let watch_response_bytes = watch_bytes.saturating_sub(self.held_by(Class::Events));
         let others_bytes = (self.held_by(Class::Requests) + self.held_by(Class::Responses))
             .saturating_sub(demand.call_bytes + watch_response_bytes);

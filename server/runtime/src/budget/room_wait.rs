@@ -60,8 +60,9 @@ impl RoomWait {
 }
 
 impl Account {
-    /// Runs `take`, which takes memory from this account and changes nothing if it is refused. While history or watches give way for
-    /// that memory, it waits and runs `take` again, for at most half of an operation's deadline.
+    /// Runs `take`, which takes memory from this account and changes nothing if it is refused. While history
+    /// or watches give way for that memory, it waits and runs `take` again, for at most half of an
+    /// operation's deadline.
     pub async fn with_room<T, E>(&self, mut take: impl FnMut() -> Result<T, E>) -> Result<T, E> {
         let mut wait = RoomWait::default();
         poll_fn(|context| wait.poll(self, context, &mut take)).await

@@ -15,10 +15,12 @@ use tokio::time::{Instant, Sleep, sleep};
 /// A watch is stalled if its client has taken nothing for this long.
 pub(super) const STALL_TIME: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Memory is scarce when watches hold this fraction of what data leaves. That is before a new watch would have to wait.
+/// Memory is scarce when watches hold this fraction of what data leaves. That is before a new watch would
+/// have to wait.
 const WATCHES_DIVISOR: usize = 4;
 
-/// The time during which a client takes nothing of what a watch sends. It is counted in checks, which a busy node makes later.
+/// The time during which a client takes nothing of what a watch sends. It is counted in checks, which a busy
+/// node makes later.
 #[derive(Debug)]
 pub struct Stall {
     idle_for: Duration,
@@ -48,7 +50,8 @@ impl Stall {
     pub fn poll_stream(&mut self, watch: &Account, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.poll_check(context));
-            // Until its connection has had a turn, the stream may be waiting for this node and not for the client.
+            // Until its connection has had a turn, the stream may be waiting for this node and not for the
+            // client.
             let turns = watch.ask_for_turn();
             if self.turns.replace(turns).is_some_and(|before| before != turns)
                 && self.count_check(watch.budget(), true)

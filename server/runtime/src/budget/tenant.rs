@@ -22,7 +22,8 @@ pub struct Tenant {
 pub(super) const UPLOADS: u64 = 1;
 pub(super) const PLAIN_KEYS: u64 = 2;
 
-/// The identity of a user or a collection. The hash is keyed, so that no client can choose a name that has another's identity.
+/// The identity of a user or a collection. The hash is keyed, so that no client can choose a name that has
+/// another's identity.
 pub(super) fn identity(name: &[u8]) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     HASHER.hash_one(name).max(PLAIN_KEYS + 1)

@@ -166,7 +166,8 @@ async fn history_gives_way_to_a_write_beside_a_call_that_never_ends() {
     taken.expect("history has given way");
 }
 
-/// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns whether it has ended.
+/// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns
+/// whether it has ended.
 fn watch(budget: &Arc<Budget>, bytes: usize, pause: Duration) -> impl Future<Output = bool> + use<> {
     let connection = Connection::new(budget);
     let account = connection.begin_call();

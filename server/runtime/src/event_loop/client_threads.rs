@@ -16,7 +16,8 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// Connections that an IO thread has been given and has not begun to serve. Further ones stay in the listen backlog.
+/// Connections that an IO thread has been given and has not begun to serve. Further ones stay in the listen
+/// backlog.
 const ARRIVALS_MAX: usize = 16;
 
 /// Starts to serve a connection on the current thread.
@@ -36,7 +37,8 @@ pub struct ClientThreads {
 }
 
 impl ClientThreads {
-    /// Starts `count` IO threads. Each is added to `handles`, and ends when the event loop abandons its requests or is dropped.
+    /// Starts `count` IO threads. Each is added to `handles`, and ends when the event loop abandons its
+    /// requests or is dropped.
     pub(super) fn start(
         event_loop: &EventLoop,
         count: usize,
@@ -86,7 +88,8 @@ impl ClientThreads {
     }
 }
 
-/// Passes an IO thread's requests to the core, within the budget of each iteration. Threads that exceed it take turns.
+/// Passes an IO thread's requests to the core, within the budget of each iteration. Threads that exceed it
+/// take turns.
 async fn forward_batches(
     thread: usize,
     mut batches: mpsc::UnboundedReceiver<RequestBatch>,

@@ -14,7 +14,8 @@ impl Clock {
         Clock(Instant::now())
     }
 
-    /// The wall clock at the core's time 0. A wrong clock can only make the versions of a new ring repeat those of an earlier one.
+    /// The wall clock at the core's time 0. A wrong clock can only make the versions of a new ring repeat
+    /// those of an earlier one.
     pub fn origin_unix_ms(&self) -> u64 {
         platform::unix_ms().saturating_sub(self.now().0 / 1000)
     }

@@ -112,7 +112,8 @@ impl CoreHandle {
         poll_fn(|context| self.poll_admit(self.cached_now(), ticket, context)).await;
     }
 
-    /// Submits a request on an account. `callback` gets the reply, or an error if none arrives within `timeout`.
+    /// Submits a request on an account. `callback` gets the reply, or an error if none arrives within
+    /// `timeout`.
     #[inline]
     pub fn submit(
         &self,

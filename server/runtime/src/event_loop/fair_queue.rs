@@ -93,7 +93,8 @@ pub(super) struct FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// A queue for a core that takes `operations_max` operations. An operation is refused after it has waited for `wait_max`.
+    /// A queue for a core that takes `operations_max` operations. An operation is refused after it has waited
+    /// for `wait_max`.
     pub(super) fn new(operations_max: usize, wait_max: Duration) -> FairQueue<T> {
         FairQueue {
             operations_max,
@@ -113,7 +114,8 @@ impl<T> FairQueue<T> {
         self.operations_max.saturating_sub(self.in_flight)
     }
 
-    /// Notes the arrival of an operation. Returns whether it may start at once; otherwise it must be passed to [`FairQueue::push`].
+    /// Notes the arrival of an operation. Returns whether it may start at once; otherwise it must be passed
+    /// to [`FairQueue::push`].
     #[inline]
     pub(super) fn arrive(&mut self, now: Time, tenant: Tenant) -> bool {
         self.advance(now);

@@ -159,7 +159,8 @@ mod tests {
     use tokio::runtime::{Builder, LocalOptions};
     use tokio::time::sleep;
 
-    /// Lets a client submit as fast as it is admitted, to an event loop that takes nothing for a while. Returns how many it submits.
+    /// Lets a client submit as fast as it is admitted, to an event loop that takes nothing for a while.
+    /// Returns how many it submits.
     fn submitted_while_the_core_stalls(key_bytes: usize) -> usize {
         const TOTAL: u64 = 10_000;
         let runtime = Builder::new_current_thread()

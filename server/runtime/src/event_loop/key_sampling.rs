@@ -82,7 +82,8 @@ fn single_key(span: &KeyRange) -> Option<&Key> {
     (span.until == RangeEnd::SingleKey).then_some(&span.from)
 }
 
-/// Visits the keys that a transaction uses if its comparisons hold. The other branch usually reads the same ones.
+/// Visits the keys that a transaction uses if its comparisons hold. The other branch usually reads the same
+/// ones.
 fn visit_keys(txn: &Txn, visit: &mut impl FnMut(&Key)) {
     for op in &txn.success {
         match op {

@@ -44,7 +44,8 @@ pub struct LoopSetup {
     pub overlay: Option<TcpListener>,
     /// The client listener.
     pub clients: Option<ClientListener>,
-    /// The number of threads that serve client connections. With 0, the loop's thread serves them, and the peers too.
+    /// The number of threads that serve client connections. With 0, the loop's thread serves them, and the
+    /// peers too.
     pub io_threads: usize,
 }
 

@@ -14,7 +14,8 @@ use store::collection::{RangeEnd, Txn};
 use telemetry::metrics::OperationKind;
 use telemetry::traces::{OpenSpan, TraceParent};
 
-/// The key that the readiness probe reads, or the prefix of another while its partition has no quorum. They are never written.
+/// The key that the readiness probe reads, or the prefix of another while its partition has no quorum. They
+/// are never written.
 pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 
 /// The request's deadline passed before the core replied.
@@ -33,7 +34,8 @@ pub(super) struct Submission {
     pub(super) began: Time,
     /// How long it had waited in queues by then.
     pub(super) waited: Duration,
-    /// How long its connection had waited for admission. That counts towards its latency, but not its deadline.
+    /// How long its connection had waited for admission. That counts towards its latency, but not its
+    /// deadline.
     pub(super) unread: Duration,
     pub(super) timeout: Option<Duration>,
 }
@@ -63,16 +65,19 @@ pub(super) struct ReplyWaiter {
     pub(super) compared: Option<Box<ComparedKey>>,
 }
 
-/// Whether a request waits for its tenant's turn. A renewal does not, because its lease would expire meanwhile.
+/// Whether a request waits for its tenant's turn. A renewal does not, because its lease would expire
+/// meanwhile.
 pub(super) fn takes_turns(request: &Request, kind: Option<OperationKind>) -> bool {
     kind.is_some_and(|kind| kind != OperationKind::Probe)
         && !matches!(request, Request::Query { query: Query::Renew(_), .. })
 }
 
-/// The most that one request counts for. A transaction has about as many operations in flight, however many keys it has.
+/// The most that one request counts for. A transaction has about as many operations in flight, however many
+/// keys it has.
 const WEIGHT_MAX: usize = 2048;
 
-/// The number of operations that a request counts for in its tenant's window. A key that is read and written counts once.
+/// The number of operations that a request counts for in its tenant's window. A key that is read and written
+/// counts once.
 #[inline]
 pub(super) fn weight(request: &Request) -> usize {
     let Request::Transact(transaction) = request else { return 1 };

@@ -52,7 +52,8 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// The sizes that the window takes, once it has settled, on a path with a fixed latency and a time for each operation.
+    /// The sizes that the window takes, once it has settled, on a path with a fixed latency and a time for
+    /// each operation.
     fn settled_sizes(fixed: Duration, each: Duration) -> Vec<usize> {
         let mut window = Window::default();
         let step = |_| {

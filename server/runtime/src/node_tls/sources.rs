@@ -23,7 +23,8 @@ struct WatchedFiles<T> {
     contents: Contents,
     value: T,
     error: Option<Error>,
-    /// Whether the check before the last has failed too. Files may briefly be inconsistent while they are replaced.
+    /// Whether the check before the last has failed too. Files may briefly be inconsistent while they are
+    /// replaced.
     is_error_lasting: bool,
 }
 

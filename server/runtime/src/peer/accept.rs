@@ -91,7 +91,8 @@ async fn serve_connection(
     }
 }
 
-/// Performs both handshakes. Returns the connection, the peer and the protocol version if it is accepted, which needs a slot.
+/// Performs both handshakes. Returns the connection, the peer and the protocol version if it is accepted,
+/// which needs a slot.
 pub(super) async fn answer_peer(
     stream: TcpStream,
     from: SocketAddr,

@@ -65,7 +65,8 @@ fn head_bytes(addr: SocketAddr) -> u16 {
 }
 
 /// Connects to the node `expected` at `addr`. `mtu_limit` is the limit previously found for that path.
-/// Calls `report` as soon as the address accepts a connection, and again if its node is in another ring or too old.
+/// Calls `report` as soon as the address accepts a connection, and again if its node is in another ring or
+/// too old.
 pub(super) async fn connect(
     addr: SocketAddr,
     peers: &Arc<Peers>,
@@ -266,7 +267,8 @@ async fn open(addr: SocketAddr, mtu_limit: Option<u16>) -> io::Result<TcpStream>
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     let segment_bytes = mtu_limit.unwrap_or(MTU_MAX) - head_bytes(addr);
     let clamped = SockRef::from(&socket).set_tcp_mss(segment_bytes.into());
-    // Some systems refuse this size before the connection is open. Without a black hole, that only costs traffic.
+    // Some systems refuse this size before the connection is open. Without a black hole, that only costs
+    // traffic.
     if mtu_limit.is_some() {
         clamped?;
     }

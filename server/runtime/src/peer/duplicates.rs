@@ -19,8 +19,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The most handshakes that a starting node answers at once.
 const ANSWERS_MAX: usize = 64;
 
-/// Asks who is at `addrs`, before this node starts. Returns a duplicate that has precedence: one that serves, or that started
-/// earlier and keeps its id. Duplicates that start at the same time get their answer from `listener` meanwhile.
+/// Asks who is at `addrs`, before this node starts. Returns a duplicate that has precedence: one that serves,
+/// or that started earlier and keeps its id. Duplicates that start at the same time get their answer from
+/// `listener` meanwhile.
 pub async fn find_duplicate(
     listener: &TcpListener,
     peers: &Arc<Peers>,

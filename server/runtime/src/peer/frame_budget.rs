@@ -9,7 +9,8 @@ use tokio::time::timeout;
 
 /// The bytes that one semaphore permit stands for.
 const PERMIT_BYTES: usize = 64 << 10;
-/// How long one frame keeps others waiting. On a slow link it takes longer, and then only counts towards the node's memory.
+/// How long one frame keeps others waiting. On a slow link it takes longer, and then only counts towards the
+/// node's memory.
 const HOLD_MAX: Duration = Duration::from_millis(400);
 
 /// The memory budget for large frames in one direction.

@@ -26,7 +26,8 @@ pub(super) struct Answer {
     pub(super) identity: Identity,
     /// Whether it has proved a token.
     pub(super) is_proved: bool,
-    /// Whether it may be a peer. Only then does its claim to this node's id count, for which this node may stop.
+    /// Whether it may be a peer. Only then does its claim to this node's id count, for which this node may
+    /// stop.
     pub(super) is_credible: bool,
 }
 
@@ -89,7 +90,8 @@ pub(super) async fn read_handshake(stream: &mut (impl AsyncRead + Unpin)) -> Res
     Ok(body.into())
 }
 
-/// Reads a little more of a foreign protocol for the error message. A TLS client sends no more until answered.
+/// Reads a little more of a foreign protocol for the error message. A TLS client sends no more until
+/// answered.
 async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> HandshakeError {
     if head.first() == Some(&tls::FIRST_BYTE) {
         return HandshakeError::Foreign(head);

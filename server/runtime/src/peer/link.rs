@@ -108,7 +108,8 @@ impl Link {
         !core::mem::replace(&mut state.is_staged, true)
     }
 
-    /// Encodes a message into the write buffer if it need not queue, and returns whether it did. A flush has to follow.
+    /// Encodes a message into the write buffer if it need not queue, and returns whether it did. A flush has
+    /// to follow.
     pub(super) fn try_bypass(
         &self,
         to: NodeId,
@@ -282,8 +283,9 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     }
 }
 
-/// Connects, and tells the core what is at the address. `has_stranger` says that the last connection was accepted by
-/// something that is no member, so that another accepted connection means nothing before its handshake.
+/// Connects, and tells the core what is at the address. `has_stranger` says that the last connection was
+/// accepted by something that is no member, so that another accepted connection means nothing before its
+/// handshake.
 async fn connect_and_report(
     link: &Link,
     peers: &Arc<Peers>,
@@ -384,8 +386,8 @@ async fn write_all_messages(
             (open.take_report(), open.wants_write(), open.waiting() == 0, open.written_at)
         };
         report.into_iter().for_each(|report| on_input(PeerInput::Link(peer, LinkEvent::Report(report))));
-        // Members occasionally still address a dead process. Keep the connection to its successor. One that is busy
-        // either drains or breaks, so it is not interrupted to look for another process.
+        // Members occasionally still address a dead process. Keep the connection to its successor. One that
+        // is busy either drains or breaks, so it is not interrupted to look for another process.
         let is_gone = |id| gone.contains(id) || !is_drained && written_at.elapsed() < BACKLOG_REPORT_INTERVAL;
         notify_lost(link, on_input, &link.retain(peers, |id| !is_gone(id)));
         if is_drained && !link.state.borrow().held.is_empty() {

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 /// The least time between a full-size packet and a padded write.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// At most one in this many writes is padded. An idle link to a neighbour carries about eight writes a second.
+/// At most one in this many writes is padded. An idle link to a neighbour carries about eight writes a
+/// second.
 const WRITES_MIN: u32 = 128;
 
 /// What a connection has written since its last full-size packet.

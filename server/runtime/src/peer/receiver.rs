@@ -143,7 +143,8 @@ impl Receiver<'_> {
             self.channels[header.channel] = Some(frame);
             return Ok(());
         }
-        // This thread keeps the last reference. A large block that another thread frees stays resident for longer.
+        // This thread keeps the last reference. A large block that another thread frees stays resident for
+        // longer.
         let packed = Bytes::from(frame.packed);
         self.decode(packed.clone(), Some(header)).await?;
         drop(packed);
@@ -221,7 +222,8 @@ impl Receiver<'_> {
         }
     }
 
-    /// Waits for memory for a large frame. The sender is reported as active meanwhile, since it has started sending.
+    /// Waits for memory for a large frame. The sender is reported as active meanwhile, since it has started
+    /// sending.
     async fn reserve(&mut self, size_bytes: usize) -> FramePermit {
         self.deliver().await;
         // The frame exists twice while it is decoded.

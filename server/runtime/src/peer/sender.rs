@@ -31,7 +31,8 @@ use tracing::debug;
 
 /// The core gets a report at least this often while anything is sent.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Snapshots are compressed for this long after the socket was full, because the link is then slower than this node.
+/// Snapshots are compressed for this long after the socket was full, because the link is then slower than
+/// this node.
 const COMPRESSES_FOR: Duration = Duration::from_secs(2);
 /// Bytes written before other tasks get their turn.
 const WRITTEN_AT_ONCE_BYTES_MAX: usize = 1 << 20;
@@ -40,7 +41,8 @@ const WRITTEN_AT_ONCE_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) trace: Option<Trace>,
-    /// The memory of a message that is relayed for another node. This node's own share their values with its logs.
+    /// The memory of a message that is relayed for another node. This node's own share their values with its
+    /// logs.
     pub(super) _grant: Option<Grant>,
 }
 
@@ -280,7 +282,8 @@ impl Sender {
         }
         let has_checksums = self.frames.has_checksums;
         let job = EncodeJob { class, batch, peer: self.peer, has_checksums, compresses };
-        // A thread switch for each ordinary chunk would leave a fast link idle. Compression would stall the core.
+        // A thread switch for each ordinary chunk would leave a fast link idle. Compression would stall the
+        // core.
         if compresses || job.is_large() {
             self.classes[class.index()] = ClassState::Encoding;
             self.jobs.push(job);

@@ -54,7 +54,8 @@ pub struct Peers {
     ring: AtomicU64,
     /// The number of the ring's feature level, or [`NO_LEVEL`].
     ring_level: AtomicU32,
-    /// The ring that frames name. It changes only after the core's earlier messages have reached the transport.
+    /// The ring that frames name. It changes only after the core's earlier messages have reached the
+    /// transport.
     pub(super) frame_ring: Mutex<Option<RingId>>,
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
@@ -119,11 +120,13 @@ impl Peers {
         self.options.secure.as_ref()
     }
 
-    /// Whether the address at the other end of a connection may be that of a peer that proves no token. With TLS, it has shown a node's certificate.
+    /// Whether the address at the other end of a connection may be that of a peer that proves no token. With
+    /// TLS, it has shown a node's certificate.
     pub(super) fn admits(&self, stream: &MaybeTlsStream, remote: IpAddr) -> bool {
         let MaybeTlsStream::Plain(socket) = stream else { return true };
         let sources = self.options.access.sources();
-        // Behind a NAT, a node reaches itself and the other nodes of its machine at the address that it advertises.
+        // Behind a NAT, a node reaches itself and the other nodes of its machine at the address that it
+        // advertises.
         remote == self.me.addr.ip()
             || socket.local_addr().is_ok_and(|local| sources.admits(remote, local.ip()))
     }

@@ -166,7 +166,8 @@ async fn forward_inputs(
     }
 }
 
-/// Takes all that is queued, after the thread's other tasks have had their turn. Returns false once the channel is closed.
+/// Takes all that is queued, after the thread's other tasks have had their turn. Returns false once the
+/// channel is closed.
 async fn receive_all<T>(queue: &mut mpsc::UnboundedReceiver<T>, arrived: &mut Vec<T>) -> bool {
     if !queue.is_empty() {
         tokio::task::yield_now().await;

@@ -36,8 +36,8 @@ impl Transport {
         *self.peers.frame_ring.lock() = ring;
     }
 
-    /// Stages a message for the next flush. A message to [`NodeId::ANY`] goes to whichever node listens at the
-    /// address.
+    /// Stages a message for the next flush. A message to [`NodeId::ANY`] goes to whichever node listens at
+    /// the address.
     pub fn stage(&mut self, to: NodeRef, message: Message) {
         self.stage_traced(to, message, None);
     }
@@ -51,7 +51,8 @@ impl Transport {
         if is_own && !matches!(message, Message::IdentityProbe { .. }) {
             return;
         }
-        // In a small ring, this is quicker than hashing the address. Most messages are then encoded without being moved.
+        // In a small ring, this is quicker than hashing the address. Most messages are then encoded without
+        // being moved.
         let staged = self.staged.iter().take(SEARCHED_LINKS_MAX).find(|link| link.addr == to.addr);
         if !staged.is_some_and(|link| link.try_bypass(to.id, &message, trace, &self.peers)) {
             self.stage_on_any_link(to, message, trace);

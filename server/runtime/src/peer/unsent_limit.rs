@@ -29,7 +29,8 @@ impl UnsentLimit {
         self.0 / 4
     }
 
-    /// The limit after the socket has taken `written_bytes` at once, having been full for `waited`, if it was.
+    /// The limit after the socket has taken `written_bytes` at once, having been full for `waited`, if it
+    /// was.
     pub(super) fn adapted(self, written_bytes: usize, waited: Option<Duration>) -> UnsentLimit {
         let bytes = match waited {
             Some(waited) if waited > WAIT_TARGET * 16 => self.0 / 4,

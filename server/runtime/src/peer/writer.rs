@@ -16,7 +16,8 @@ const UNMERGED_BYTES_MIN: usize = 4 << 10;
 /// The sending side of a connection.
 #[derive(Debug)]
 pub(super) struct Writer {
-    /// The link's task waits on it. The peer sends nothing after the handshake, so reading needs no decryption.
+    /// The link's task waits on it. The peer sends nothing after the handshake, so reading needs no
+    /// decryption.
     pub(super) socket: Rc<TcpStream>,
     session: Option<Box<Connection>>,
 }

@@ -39,7 +39,8 @@ impl Presence {
         self.directory.metadata().ok().map(|status| (status.ctime(), status.ctime_nsec()))
     }
 
-    /// Checks the `active` segment, and all `needed` files if the directory has changed. That usually takes two system calls.
+    /// Checks the `active` segment, and all `needed` files if the directory has changed. That usually takes
+    /// two system calls.
     pub(super) fn check_changed(
         &mut self,
         active: &Path,

@@ -10,9 +10,9 @@ use storage::SEGMENT_BYTES_DEFAULT;
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// A segment takes at most this share of a small volume.
 const SEGMENTS_PER_VOLUME: u64 = 64;
-/// Space beyond the records: the partly obsolete oldest segment, the unused part of the active one, the preallocated next
-/// one, the free one without which checkpoints pause, and one for the writes that are admitted before all nodes know that
-/// the disk is full.
+/// Space beyond the records: the partly obsolete oldest segment, the unused part of the active one, the
+/// preallocated next one, the free one without which checkpoints pause, and one for the writes that are
+/// admitted before all nodes know that the disk is full.
 const RESERVE_SEGMENTS: u64 = 5;
 
 /// The sizes with which a WAL is written.
@@ -34,7 +34,8 @@ impl WalSizes {
         configured.min(usize::try_from(4 * self.segment_bytes).unwrap_or(usize::MAX))
     }
 
-    /// The disk is full with less free space than this. A full one needs one more segment, so that the state does not flap.
+    /// The disk is full with less free space than this. A full one needs one more segment, so that the state
+    /// does not flap.
     pub(super) fn reserve_bytes(self, used_bytes: u64, peak_bytes: u64, was_full: bool) -> u64 {
         let limit_bytes = peak_bytes.saturating_add(RESERVE_SEGMENTS * self.segment_bytes);
         // After many deletes the WAL is above that limit, and needs new segments in order to shrink.

@@ -55,7 +55,8 @@ fn error_of(collection: &Key, error: &BackupError) -> ApiError {
     }
 }
 
-/// Whether an entry belongs to a lock or to a session of Consul's API. It says who held a lock then, so it is not restored.
+/// Whether an entry belongs to a lock or to a session of Consul's API. It says who held a lock then, so it is
+/// not restored.
 fn is_claim(entry: &BackupEntry, is_consul: bool) -> bool {
     if let BackupEntry::Item { item, .. } = entry {
         let is_data = matches!(Kind::split(&item.key), Some((_, Kind::Value | Kind::Meta)));
@@ -128,7 +129,8 @@ impl Api {
         self.administer(&collection, AdminStep::Delete).await
     }
 
-    /// Creates the staged copy of a restore, unless it is already clear that it cannot finish. Returns the restore's id.
+    /// Creates the staged copy of a restore, unless it is already clear that it cannot finish. Returns the
+    /// restore's id.
     pub async fn begin_collection_restore(
         &self,
         collection: Key,

@@ -34,7 +34,8 @@ where
     request().await
 }
 
-/// The times of expiry of a page that has just been read. Any delay since makes them later, and never earlier.
+/// The times of expiry of a page that has just been read. Any delay since makes them later, and never
+/// earlier.
 pub(super) fn expiry_times(mut left_ms: BTreeMap<BackupPosition, u64>) -> ExpiryTimes {
     let now_ms = Moment::now().unix_ms();
     left_ms.values_mut().for_each(|ms| *ms = ms.saturating_add(now_ms));

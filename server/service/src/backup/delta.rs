@@ -22,7 +22,8 @@ pub(super) enum Delta {
 type Page = (Vec<BackupChange>, ExpiryTimes, bool);
 
 impl Api {
-    /// Whether the ring may differ from the end of a chain, with which it was equal at `since`. It holds back no write.
+    /// Whether the ring may differ from the end of a chain, with which it was equal at `since`. It holds back
+    /// no write.
     pub(super) async fn may_have_changed(
         &self,
         end: &ChainEnd,

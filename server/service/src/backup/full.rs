@@ -21,7 +21,8 @@ impl Api {
         self.start_backup(BackupRequest::Begin).await
     }
 
-    /// Like [`Api::take_backup`], but it leaves out the partitions that have no quorum. The file's header names them.
+    /// Like [`Api::take_backup`], but it leaves out the partitions that have no quorum. The file's header
+    /// names them.
     pub async fn take_partial_backup(&self) -> Result<BackupStream, ApiError> {
         self.authorize_step(BackupRequest::Begin)?;
         self.start_backup(BackupRequest::BeginPartial { skipped: self.lost_partitions().await? }).await
@@ -87,7 +88,8 @@ impl Api {
         let (backup, bytes) = (cut.backup, header.ring_records.len());
         let mut writer =
             offload::convert_if_large(self.account(), bytes, move || Writer::new(&header, format)).await;
-        // `Next` names no collection, so it needs access to all keys. The caller's access to one collection is checked below.
+        // `Next` names no collection, so it needs access to all keys. The caller's access to one collection
+        // is checked below.
         let handle =
             collection.map_or_else(|| self.handle.clone(), |_| self.handle.on_behalf_of(Caller::default()));
         let next = || handle.submit(Request::Backup(Box::new(BackupRequest::Next { backup })));

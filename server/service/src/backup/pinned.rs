@@ -20,8 +20,8 @@ pub struct PinnedCollection {
 }
 
 impl Api {
-    /// Pins a collection, if the caller may back it up and its leader can do so now. A pin takes memory from the data, so a
-    /// permission to read is not enough.
+    /// Pins a collection, if the caller may back it up and its leader can do so now. A pin takes memory from
+    /// the data, so a permission to read is not enough.
     pub async fn pin_collection(&self, collection: &Key) -> Option<PinnedCollection> {
         if !self.handle.caller().may(Permission::Administer("backup")) {
             return None;

@@ -91,8 +91,8 @@ impl Api {
         Ok(offload::convert_if_large(self.account(), bytes, encode).await)
     }
 
-    /// The header's field with the index definitions of one collection. They come from the node's copy if their partition has no
-    /// quorum, because that must not prevent the backup of a collection that has one.
+    /// The header's field with the index definitions of one collection. They come from the node's copy if
+    /// their partition has no quorum, because that must not prevent the backup of a collection that has one.
     pub(super) async fn index_records_for_backup(&self, collection: &Key) -> Bytes {
         let Some(records) = self.best_ring_records().await else { return Bytes::new() };
         let is_own = |key: &[u8]| {
@@ -138,7 +138,8 @@ impl Api {
         Ok(v1::LoadRingRecordsResponse::default())
     }
 
-    /// Records that the caller has stored a backup. The task that it returns stores the time in the ring, if that is possible.
+    /// Records that the caller has stored a backup. The task that it returns stores the time in the ring, if
+    /// that is possible.
     pub fn acknowledge_backup(&self) -> Result<JoinHandle<()>, ApiError> {
         self.handle.caller().authorize(Permission::Read(&[]))?;
         self.handle.caller().authorize(Permission::Administer("acknowledge a backup"))?;

@@ -30,7 +30,8 @@ pub(super) struct Point {
     /// The source's [`Tenure`]. Release 0.9 drops this field and the next.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) tenure: String,
-    /// If two copies of the source have saved since this point or before, the base of the newest chain at that time.
+    /// If two copies of the source have saved since this point or before, the base of the newest chain at
+    /// that time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fork: Option<String>,
 }
@@ -91,7 +92,8 @@ pub(super) enum Promotion {
     Done,
 }
 
-/// The ring's role, and what it holds as a standby. A ring that was neither a standby nor demoted has none. Each write is conditional on the one before it.
+/// The ring's role, and what it holds as a standby. A ring that was neither a standby nor demoted has none.
+/// Each write is conditional on the one before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct StandbyRecord {
@@ -105,7 +107,8 @@ pub(super) struct StandbyRecord {
     /// Whether the promoted point has the last writes of a demoted source.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub(super) is_complete: bool,
-    /// Set from when an open ring begins to close, until it is a standby or open again. The promotion stays `Done` meanwhile.
+    /// Set from when an open ring begins to close, until it is a standby or open again. The promotion stays
+    /// `Done` meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) demotion: Option<Demotion>,
 }

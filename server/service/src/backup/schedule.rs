@@ -137,7 +137,8 @@ impl Schedule<'_> {
         }
     }
 
-    /// Marks each tenure as soon as the ring is open. An old site waits for that mark, and a first backup may take long.
+    /// Marks each tenure as soon as the ring is open. An old site waits for that mark, and a first backup may
+    /// take long.
     async fn mark_tenures(&self) {
         let (mut worker, mut marked) = (Worker::default(), None);
         let mut changes = self.api.ring_collection.subscribe(tenure::KEY);
@@ -157,7 +158,8 @@ impl Schedule<'_> {
         }
     }
 
-    /// Finds a wrong key or a missing mount before it is this node's turn, and also in an empty ring. It only reads.
+    /// Finds a wrong key or a missing mount before it is this node's turn, and also in an empty ring. It only
+    /// reads.
     async fn check_periodically(&self) {
         let (mut worker, mut next, mut checked_location) = (Worker::default(), Instant::now(), None);
         loop {
@@ -201,7 +203,8 @@ impl Schedule<'_> {
             if !is_due && (!is_requested || seen.record.is_running) {
                 continue;
             }
-            // After a restart, the status does not show an unfinished restore at once. A listing fails until its end.
+            // After a restart, the status does not show an unfinished restore at once. A listing fails until
+            // its end.
             let is_in_doubt = seen.record.success.is_none() && status.availability.closure.is_none();
             if is_in_doubt && self.api.first_keys(1).await.is_err() {
                 continue;

@@ -73,7 +73,8 @@ fn now_ms() -> u64 {
 }
 
 impl RingRecords {
-    /// Refuses a change of users, indexes or history rules in a standby, whose promotion must give exactly a saved point.
+    /// Refuses a change of users, indexes or history rules in a standby, whose promotion must give exactly a
+    /// saved point.
     pub(crate) fn check_not_following(&self) -> Result<(), ApiError> {
         let record = StandbyRecord::stored(self);
         if record.as_ref().is_some_and(|record| record.demotion.is_some()) {
@@ -190,7 +191,8 @@ impl StandbyNode<'_> {
         }
     }
 
-    /// The ring that this site is to follow, once that has a backup which this node can read. `own` is the tenure of a demoted ring.
+    /// The ring that this site is to follow, once that has a backup which this node can read. `own` is the
+    /// tenure of a demoted ring.
     async fn find_source(&mut self, own: Option<Tenure>) -> Result<RingId, Diagnostic> {
         let (api, settings) = (self.api.clone(), self.settings.clone());
         let look = move |_: &Supervision| {
@@ -209,7 +211,8 @@ impl StandbyNode<'_> {
         self.worker.run(&self.settings.location, look).await
     }
 
-    /// Makes a new ring a standby. It then counts as one with data, so this waits until there is something to follow.
+    /// Makes a new ring a standby. It then counts as one with data, so this waits until there is something to
+    /// follow.
     async fn close_partitions(&mut self) -> Result<(), Diagnostic> {
         self.find_source(None).await?;
         // An operator may have begun a restore meanwhile.
@@ -268,7 +271,8 @@ impl StandbyNode<'_> {
     }
 }
 
-/// Keeps the turn, and with it tells all nodes how far the standby is. Returns when that is no longer possible.
+/// Keeps the turn, and with it tells all nodes how far the standby is. Returns when that is no longer
+/// possible.
 async fn renew(api: &Api, turn: &Turn) {
     let (view, mut written, mut due) = (&api.administration.standby, turn.progress.clone(), Instant::now());
     loop {

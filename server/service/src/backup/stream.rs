@@ -26,7 +26,8 @@ const STALL_MAX: Duration = Duration::from_mins(1);
 /// A chunk, the end of a complete file, or an error.
 type Item = Result<Option<BackupChunk>, ApiError>;
 
-/// The bytes of a backup. Its end means that the file is complete, unless an error came before. Dropping it ends the backup.
+/// The bytes of a backup. Its end means that the file is complete, unless an error came before. Dropping it
+/// ends the backup.
 pub type BackupStream = BoxStream<'static, Result<BackupChunk, ApiError>>;
 
 impl Api {
@@ -63,7 +64,8 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Sends parts of the file, with the number of entries that were read so far and of those that are expected in all.
+    /// Sends parts of the file, with the number of entries that were read so far and of those that are
+    /// expected in all.
     pub(super) async fn send(
         &self,
         parts: Vec<Bytes>,

@@ -39,7 +39,8 @@ fn refused(report: Diagnostic) -> HandleError {
     HandleError::Refused(Box::new(report))
 }
 
-/// Whether the edits of a collection must pass through [`Collections::edit`] or a commit, because gateways enforce its quota.
+/// Whether the edits of a collection must pass through [`Collections::edit`] or a commit, because gateways
+/// enforce its quota.
 pub fn needs_admission(collection: &Key) -> bool {
     collection.as_bytes() == REGISTRY.as_bytes()
 }
@@ -151,8 +152,8 @@ impl Collections {
         Ok(result)
     }
 
-    /// Checks that the caller may write all keys of these leases, apart from those with the prefix `exempt`. A stored key
-    /// that only describes another has the permissions of that key, which `subject_of` returns.
+    /// Checks that the caller may write all keys of these leases, apart from those with the prefix `exempt`.
+    /// A stored key that only describes another has the permissions of that key, which `subject_of` returns.
     pub async fn check_leases(
         &self,
         collection: &Key,
@@ -170,7 +171,8 @@ impl Collections {
         };
         for &lease in leases {
             let mut keys = self.lease_keys(collection, Query::LeaseOutside(lease, prefixes.clone())).await?;
-            // The leader returns only the first key outside the prefixes. If a range allows that key, the others must be checked too.
+            // The leader returns only the first key outside the prefixes. If a range allows that key, the
+            // others must be checked too.
             if !keys.iter().all(is_covered) && keys.iter().all(may_write) {
                 keys = self.lease_keys(collection, Query::Lease(lease)).await?;
             }

@@ -72,8 +72,8 @@ impl Collections {
         Ok(())
     }
 
-    /// The first changes after a revision, or an empty batch if the ring is unavailable. It has the changes of all keys,
-    /// whatever the caller may read.
+    /// The first changes after a revision, or an empty batch if the ring is unavailable. It has the changes
+    /// of all keys, whatever the caller may read.
     pub async fn history(
         &self,
         collection: &Key,

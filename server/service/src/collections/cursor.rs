@@ -19,9 +19,9 @@ const FUTURE_REVISIONS_MAX: u64 = 100;
 
 /// Whether a watch from revision `from` must be taken for one that resumes from an earlier ring.
 ///
-/// Revisions start again when a ring is recreated, and such a watch would silently skip everything up to its old revision. A
-/// request does not name its ring, so only its distance from the current revision tells it apart from a watch that waits for a
-/// future revision on purpose.
+/// Revisions start again when a ring is recreated, and such a watch would silently skip everything up to its
+/// old revision. A request does not name its ring, so only its distance from the current revision tells it
+/// apart from a watch that waits for a future revision on purpose.
 fn is_from_earlier_ring(from: u64, now: u64) -> bool {
     let is_unwritten = now <= 1;
     from > now + if is_unwritten { 1 } else { FUTURE_REVISIONS_MAX }
@@ -41,8 +41,8 @@ pub struct WatchCursor {
 }
 
 impl WatchCursor {
-    /// A cursor before revision `from`, or after the current revision `now`. Returns `None` if `from` is so far in the future that
-    /// it must be a revision of an earlier ring.
+    /// A cursor before revision `from`, or after the current revision `now`. Returns `None` if `from` is so
+    /// far in the future that it must be a revision of an earlier ring.
     pub fn new(hub: Arc<WatchHub>, now: u64, from: Option<u64>) -> Option<WatchCursor> {
         if from.is_some_and(|from| is_from_earlier_ring(from, now)) {
             return None;
@@ -101,7 +101,8 @@ impl WatchCursor {
         self.is_live()
     }
 
-    /// Records what [`WatchListener::fall_behind`] reported: the hub has ended the subscription after `up_to`.
+    /// Records what [`WatchListener::fall_behind`] reported: the hub has ended the subscription after
+    /// `up_to`.
     pub fn fall_behind(&mut self, up_to: u64) {
         self.subscription = None;
         self.advance(up_to);

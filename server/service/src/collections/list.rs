@@ -22,7 +22,8 @@ pub struct KeyListing {
 }
 
 impl Collections {
-    /// Reads a range in ascending or descending key order, up to its limit if it has one. Keys beyond the limit are not scanned.
+    /// Reads a range in ascending or descending key order, up to its limit if it has one. Keys beyond the
+    /// limit are not scanned.
     pub async fn list(&self, collection: &Key, range: &RangeQuery) -> Result<KeyListing, CollectionError> {
         if range.order.is_descending {
             return self.list_in_reverse(collection, range).await;

@@ -19,7 +19,8 @@ use store::{CollectionEdit, EditResult, Key, StoreError};
 pub(super) const LARGE_BYTES: usize = 2 << 20;
 /// The largest response to a range without a limit. gRPC clients accept messages below 2 GiB.
 pub(super) const UNLIMITED_BYTES_MAX: usize = 1792 << 20;
-/// One response may use this fraction of the free memory: it exists twice while it is encoded, and a tenant assembles two at once.
+/// One response may use this fraction of the free memory: it exists twice while it is encoded, and a tenant
+/// assembles two at once.
 const MEMORY_DIVISOR: usize = 4;
 
 /// How large the response to a range may be.
@@ -35,7 +36,8 @@ pub(super) fn size_bytes(items: &[CollectionItem]) -> usize {
     items.iter().map(CollectionItem::size_bytes).sum()
 }
 
-/// How many of the first items fit into `bytes_max`. The first one always does, so that a paging client makes progress.
+/// How many of the first items fit into `bytes_max`. The first one always does, so that a paging client makes
+/// progress.
 pub(super) fn count_fitting(items: &[CollectionItem], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fits = |item: &&CollectionItem| {
@@ -119,7 +121,8 @@ impl Collections {
             }
             if limit > 0 && (all.items.len() > limit || bytes > limits.page_bytes) {
                 range.sort(&mut all.items);
-                // The limit only shrinks. Otherwise a later key could take a place behind one that was dropped here.
+                // The limit only shrinks. Otherwise a later key could take a place behind one that was
+                // dropped here.
                 limit = limit.min(count_fitting(&all.items, limits.page_bytes));
                 all.items.truncate(limit);
                 bytes = size_bytes(&all.items);
@@ -143,8 +146,8 @@ impl Collections {
         }
     }
 
-    /// Runs a read-only transaction that is too large for one step. The leader evaluates only its compares, and the ranges
-    /// of the chosen branches are then read at that revision.
+    /// Runs a read-only transaction that is too large for one step. The leader evaluates only its compares,
+    /// and the ranges of the chosen branches are then read at that revision.
     pub async fn read_large_txn(&self, collection: &Key, txn: &Txn) -> Result<EditResult, CollectionError> {
         let mut tries = 0;
         loop {

@@ -44,7 +44,8 @@ impl Collections {
                 Ok(slot) => return Ok(slot),
                 Err(busy) => busy,
             };
-            // The reads ahead may be waiting for a quorum. A small read in the rest of the deadline shows whether that is the cause.
+            // The reads ahead may be waiting for a quorum. A small read in the rest of the deadline shows
+            // whether that is the cause.
             Box::pin(self.on_behalf_of(Caller::default()).revision(collection)).await?;
             if !self.account().may_wait_again() {
                 return Err(HandleError::over_budget(busy).into());

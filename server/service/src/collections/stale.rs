@@ -18,7 +18,8 @@ use store::{Key, LeaseId};
 pub struct Stale<T> {
     /// The data.
     pub value: T,
-    /// The data reflects every write that was acknowledged more than this long before the call. `None` if unknown.
+    /// The data reflects every write that was acknowledged more than this long before the call. `None` if
+    /// unknown.
     pub age: Option<Duration>,
 }
 
@@ -37,7 +38,8 @@ impl OldestAge {
     }
 }
 
-/// The core's request for a query. Only pages and the list of leases can be stale, since the others need the leader.
+/// The core's request for a query. Only pages and the list of leases can be stale, since the others need the
+/// leader.
 pub fn query_request(collection: Key, query: Query, staleness: Option<Staleness>) -> Request {
     let (target, staleness) = match (query, staleness) {
         (Query::Page(range, budget), Some(staleness)) => {

@@ -127,7 +127,8 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// Undelivered revisions were compacted or do not fit into memory, or this node is stopping. Each ends the watch.
+    /// Undelivered revisions were compacted or do not fit into memory, or this node is stopping. Each ends
+    /// the watch.
     pub async fn next(&mut self) -> Result<WatchBatch, CollectionError> {
         self.release_batch();
         loop {

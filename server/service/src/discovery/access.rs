@@ -20,7 +20,8 @@ pub fn authorize_read(caller: &Caller, name: Option<&str>) -> Result<(), Diagnos
     caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
 }
 
-/// Like [`authorize_read`], for leaving out what the caller may not see. That is no refusal for the audit log.
+/// Like [`authorize_read`], for leaving out what the caller may not see. That is no refusal for the audit
+/// log.
 pub fn may_read(caller: &Caller, name: Option<&str>) -> bool {
     caller.may(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
 }
@@ -39,7 +40,8 @@ pub fn authorize_write(caller: &Caller, name: Option<&str>) -> Result<(), Diagno
     caller.authorize(Permission::WriteIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
 }
 
-/// Like [`authorize_write`], for the service to which an ID belongs. The error names it only if the caller may read it.
+/// Like [`authorize_write`], for the service to which an ID belongs. The error names it only if the caller
+/// may read it.
 pub fn authorize_change(caller: &Caller, name: Option<&str>) -> Result<(), Diagnostic> {
     if name.is_some() && !may_read(caller, name) {
         let cause = "the ID belongs to a service that the user may not read";

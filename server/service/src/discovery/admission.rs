@@ -23,7 +23,8 @@ use store::{CollectionEdit, Key};
 /// What a lease without a key counts.
 const EMPTY_LEASE_BYTES: u64 = 256;
 
-/// Checks that a registration fits, if the registry's memory has `free_bytes` left. `node` has the node's permissions.
+/// Checks that a registration fits, if the registry's memory has `free_bytes` left. `node` has the node's
+/// permissions.
 pub async fn admit_registration(
     node: &Collections,
     caller: &Caller,

@@ -103,7 +103,8 @@ impl Catalog {
         Catalog { entries, registry, started: Once::new(), runtime: Handle::try_current().ok() }
     }
 
-    /// Starts to keep the copy, until the node stops. In a ring that is not used for discovery, a node never does.
+    /// Starts to keep the copy, until the node stops. In a ring that is not used for discovery, a node never
+    /// does.
     pub fn start(self: &Arc<Catalog>) {
         self.started.call_once(|| {
             let (catalog, runtime) = (Arc::clone(self), self.runtime.clone().unwrap_or_else(Handle::current));
@@ -113,7 +114,8 @@ impl Catalog {
         });
     }
 
-    /// Starts it once the registry has a record. Returns when it has been started, for that reason or another.
+    /// Starts it once the registry has a record. Returns when it has been started, for that reason or
+    /// another.
     pub async fn start_when_registry_is_used(self: &Arc<Catalog>) {
         let mut empty_at = 1;
         while timeout(POLL_INTERVAL, self.wait_for(|_| true)).await.is_err() {
@@ -163,7 +165,8 @@ impl Catalog {
         }
     }
 
-    /// Waits until the copy satisfies `condition`. That is evaluated after each change, and when the copy stops being stale.
+    /// Waits until the copy satisfies `condition`. That is evaluated after each change, and when the copy
+    /// stops being stale.
     pub async fn wait_for(&self, condition: impl Fn(&View) -> bool) -> View {
         let (mut entries, mut registry) = (self.entries.subscribe(), self.registry.subscribe());
         loop {

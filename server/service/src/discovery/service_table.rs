@@ -205,7 +205,8 @@ impl ServiceTable {
         self.revision = self.revision.max(revision);
     }
 
-    /// Adds or replaces an instance, or removes it if the item has no value. Keys that name no instance are ignored.
+    /// Adds or replaces an instance, or removes it if the item has no value. Keys that name no instance are
+    /// ignored.
     pub fn apply(&mut self, item: &CollectionItem) {
         let Ok(key) = core::str::from_utf8(item.key.as_bytes()) else { return };
         let Some((name, address)) = instance_of(key) else { return };

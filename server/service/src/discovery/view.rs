@@ -54,7 +54,8 @@ impl View {
         }
     }
 
-    /// Revisions since which a service has not changed, or without a name, no service. They are later at a node that has loaded its copy later.
+    /// Revisions since which a service has not changed, or without a name, no service. They are later at a
+    /// node that has loaded its copy later.
     pub fn changed_at(&self, name: Option<&str>) -> Revisions {
         let Some(name) = name else {
             return Revisions { entries: self.entries.changed_at(), registry: self.registry.changed_at() };

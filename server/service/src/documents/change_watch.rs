@@ -211,7 +211,8 @@ impl Api {
 }
 
 impl ChangeWatcher {
-    /// Its position, the core's copy while it waits, the tokens, and the events that wait for their transactions.
+    /// Its position, the core's copy while it waits, the tokens, and the events that wait for their
+    /// transactions.
     fn positions_bytes(&self) -> usize {
         let progress_bytes: usize =
             self.position.progress.values().map(|progress| progress.size_bytes()).sum();
@@ -225,13 +226,15 @@ impl ChangeWatcher {
         self.batch(Vec::new())
     }
 
-    /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
+    /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the
+    /// next call.
     pub async fn next(&mut self) -> Result<ChangeBatch, ApiError> {
         self.open.end_wait();
         self.memory.force(self.positions_bytes());
         self.check_permissions()?;
         if self.unreachable * 2 > self.watch.share.range(self.position.indexes.len()).len() {
-            // The last batch has said so. This node is probably cut off, and another would serve the client better.
+            // The last batch has said so. This node is probably cut off, and another would serve the client
+            // better.
             let waited = self.api.info().settings.core.operation_deadline;
             return Err(failure(&Failure::Unavailable { waited }, ""));
         }

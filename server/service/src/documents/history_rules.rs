@@ -185,7 +185,8 @@ fn write_if_different(rule: &Rule, rules: &Rules) -> Option<RecordWrite> {
     (rules.get(rule.scope, &rule.prefix).map(record_write).as_ref() != Some(&write)).then_some(write)
 }
 
-/// The writes that bring back the rules of a backup. One that does not fit beside the ring's own rules is left out.
+/// The writes that bring back the rules of a backup. One that does not fit beside the ring's own rules is
+/// left out.
 fn restoring_writes(saved: &[Rule], rules: &Rules) -> Vec<RecordWrite> {
     let (mut all, mut writes) = (rules.all.clone(), Vec::new());
     for rule in saved {
@@ -256,7 +257,8 @@ impl Api {
         Ok(())
     }
 
-    /// A leader of the previous release does not, while a stored ring waits at level 6 for the conversion of its grants.
+    /// A leader of the previous release does not, while a stored ring waits at level 6 for the conversion of
+    /// its grants.
     async fn do_all_leaders_keep_histories(&self) -> Result<bool, ApiError> {
         let status = self.on_behalf_of(Caller::default()).node_status().await?;
         Ok(status.durability.feature_level.includes(Level::L7))

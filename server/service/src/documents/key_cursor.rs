@@ -39,7 +39,8 @@ const READS_FIRST: usize = 4;
 const BATCH_BYTES: usize = 512 << 10;
 /// Values that arrive after a batch has reached this size are dropped, and read again for a later one.
 const BATCH_BYTES_MAX: usize = 2 << 20;
-/// How much of the following steps a cursor keeps for the watchers that are still at it, and the least that a step counts.
+/// How much of the following steps a cursor keeps for the watchers that are still at it, and the least that a
+/// step counts.
 const KEPT_BYTES_MAX: usize = 128 << 10;
 const STEP_BYTES_MIN: usize = 4 << 10;
 
@@ -62,7 +63,8 @@ impl KeyEvents {
         Arc::new(KeyEvents { states, ..KeyEvents::default() })
     }
 
-    /// Where the first watcher that encodes these events leaves its message for the others. Large events have no such place.
+    /// Where the first watcher that encodes these events leaves its message for the others. Large events have
+    /// no such place.
     pub fn encoding(&self, form: ValueForm) -> Option<&OnceLock<Bytes>> {
         self.encodings.as_ref().map(|[tree, stored]| if form == ValueForm::Tree { tree } else { stored })
     }
@@ -116,7 +118,8 @@ struct NextStep {
     kept: Option<Arc<Step>>,
 }
 
-/// The way from one cursor to the next. It has no outcome if it has failed. If its watcher goes away, another one takes it.
+/// The way from one cursor to the next. It has no outcome if it has failed. If its watcher goes away, another
+/// one takes it.
 pub(super) type Step = OnceCell<Option<Outcome>>;
 
 /// What a step has found.
@@ -155,7 +158,8 @@ impl KeyCursors {
         if let Some(known) = known.filter(|known| known.progress == progress) {
             return (known, false);
         }
-        // It may outlast this watcher. Each has reserved as much for a position, and the poll for the unread keys.
+        // It may outlast this watcher. Each has reserved as much for a position, and the poll for the unread
+        // keys.
         let _memory = Account::of_node(api.account().budget()).force(Class::Events, progress.size_bytes());
         let (token, next) = Default::default();
         let cursor =
@@ -227,7 +231,8 @@ impl Cursor {
             match (is_usable(&outcome), outcome, error) {
                 (true, Some(outcome), busy) => return Ok(Advance { outcome, step, busy }),
                 (_, _, Some(error)) => return Err(error),
-                // A step of its own, because a crowd that waited for each other's failures would learn of them one by one.
+                // A step of its own, because a crowd that waited for each other's failures would learn of
+                // them one by one.
                 (_, _, None) => step = Arc::default(),
             }
         }

@@ -15,7 +15,8 @@ use store::collection::{KeyRange, PageBudget, SummaryPage, VersionPage};
 const DELETION_WAIT: Duration = Duration::from_millis(20);
 
 impl Api {
-    /// One page of the versions of a key before a revision, and the collection's revision. Each limit may be 0 for none.
+    /// One page of the versions of a key before a revision, and the collection's revision. Each limit may be
+    /// 0 for none.
     pub async fn key_history(
         &self,
         collection: &Key,
@@ -32,8 +33,8 @@ impl Api {
         }
     }
 
-    /// Summarizes the latest revisions before `before` that have changed keys with a prefix. Each limit may be 0
-    /// for none. Returns complete summaries, and whether older ones follow.
+    /// Summarizes the latest revisions before `before` that have changed keys with a prefix. Each limit may
+    /// be 0 for none. Returns complete summaries, and whether older ones follow.
     pub async fn revisions(
         &self,
         collection: &Key,
@@ -44,7 +45,8 @@ impl Api {
         let (limit, mut all) = (page_keys(limit), SummaryPage::default());
         let mut place = (if before == 0 { u64::MAX } else { before }, 0, Key::new(b""));
         loop {
-            // The first may continue the last one so far. One further summary shows that the others are complete.
+            // The first may continue the last one so far. One further summary shows that the others are
+            // complete.
             let keys_max = to_u64(limit + 2 - all.summaries.len());
             let wanted = Box::new((KeyRange::prefix(prefix.as_bytes()), place.clone()));
             let query = Query::Revisions(wanted, PageBudget { keys_max, bytes_max: to_u64(PAGE_BYTES_MAX) });

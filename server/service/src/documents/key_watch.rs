@@ -94,7 +94,8 @@ fn position_lost(cause: &str) -> ApiError {
 }
 
 impl Api {
-    /// Starts to watch the plain keys with a prefix that the caller may read. Every write made after this returns is reported.
+    /// Starts to watch the plain keys with a prefix that the caller may read. Every write made after this
+    /// returns is reported.
     pub async fn watch_keys(
         &self,
         prefix: &str,
@@ -180,7 +181,8 @@ impl KeyWatcher {
         self.batch(Arc::default())
     }
 
-    /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
+    /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the
+    /// next call.
     pub async fn next(&mut self) -> Result<KeyWatchBatch, ApiError> {
         (self.delivered_step, self.delivered_page) = (None, None);
         self.check_permissions()?;

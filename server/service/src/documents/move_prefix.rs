@@ -75,7 +75,8 @@ fn text(key: &Key) -> String {
 }
 
 impl Api {
-    /// Gives the keys with the prefix `from` the prefix `to` instead. With `in_parts`, only the first of them.
+    /// Gives the keys with the prefix `from` the prefix `to` instead. With `in_parts`, only the first of
+    /// them.
     pub async fn move_prefix(
         &self,
         collection: &Key,

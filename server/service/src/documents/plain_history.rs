@@ -12,7 +12,8 @@ use store::Key;
 use store::history::Scope;
 
 impl Api {
-    /// One page of the changes of a key before a version, and the key's partition. Each limit may be 0 for none.
+    /// One page of the changes of a key before a version, and the key's partition. Each limit may be 0 for
+    /// none.
     pub async fn plain_history(
         &self,
         key: Key,

@@ -233,7 +233,8 @@ impl Undo {
         }
     }
 
-    /// Fails if the quota would refuse an edit. A dry run also fails if the history is about to drop the earlier values.
+    /// Fails if the quota would refuse an edit. A dry run also fails if the history is about to drop the
+    /// earlier values.
     async fn check_limits(&self, part_bytes: usize, is_dry_run: bool) -> Result<(), ApiError> {
         let summary =
             self.node.query(&self.collection, Query::Summary).await.map_err(|error| self.failed(error))?.data;

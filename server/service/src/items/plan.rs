@@ -73,7 +73,8 @@ impl EditBuilder {
         self.txn.success.push(op);
     }
 
-    /// Adds the write that the node has computed for a key, if there is one. The commit checks the entry's read.
+    /// Adds the write that the node has computed for a key, if there is one. The commit checks the entry's
+    /// read.
     pub(super) fn add_entry(&mut self, key: &Key, entry: KeyEntry) {
         let op = match entry.write {
             None => return,
@@ -144,7 +145,8 @@ impl ItemReplies {
         self.0.into_iter().map(reply).collect()
     }
 
-    /// After a condition of the edit has failed: the position of that operation and its reply, unless the results were lost.
+    /// After a condition of the edit has failed: the position of that operation and its reply, unless the
+    /// results were lost.
     pub fn of_refused(&self, edited: &EditResult) -> Option<(usize, Reply)> {
         let mut reads = edited.txn.as_ref()?.results.iter();
         for (position, source) in self.0.iter().enumerate() {

@@ -66,7 +66,8 @@ impl RangeReader<'_> {
         Ok(view)
     }
 
-    /// Reads the keys that the transaction has written without a read. Whether a put adds to a count depends on them.
+    /// Reads the keys that the transaction has written without a read. Whether a put adds to a count depends
+    /// on them.
     async fn read_written_keys(&mut self, span: &KeyRange, log: &mut ItemLog) -> Result<(), ApiError> {
         let entries = log.keys.range(span.from.clone()..).take_while(|(key, _)| span.contains(key));
         let unread = entries.filter(|(_, entry)| entry.write.is_some() && entry.read.is_none());

@@ -72,7 +72,8 @@ impl Requirement {
     }
 }
 
-/// Splits a change into its condition, what else it requires, and what it does. `expiry` is that of a bare put.
+/// Splits a change into its condition, what else it requires, and what it does. `expiry` is that of a bare
+/// put.
 fn split(change: Change, expiry: ItemExpiry) -> (Condition, Option<Requirement>, Action) {
     match change {
         Change::KeepingTtl(change) => split(change.to_change(), ItemExpiry::Keep),
@@ -131,8 +132,8 @@ impl ItemStep {
         if let Action::Update(change) = &self.action { change.edited_bytes(record.value.as_ref()) } else { 0 }
     }
 
-    /// Applies it to a key's entry. `record` is the key as the transaction sees it. The error is the reply to an operation that
-    /// fails its transaction.
+    /// Applies it to a key's entry. `record` is the key as the transaction sees it. The error is the reply to
+    /// an operation that fails its transaction.
     pub(super) fn apply(
         &self,
         entry: &mut KeyEntry,

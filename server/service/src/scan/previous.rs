@@ -53,7 +53,8 @@ impl Api {
         partition: PartitionId,
         scan: &Scan,
     ) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
-        // The query has no lower and upper bound at once, so the node reads on its own behalf, and drops the excess.
+        // The query has no lower and upper bound at once, so the node reads on its own behalf, and drops the
+        // excess.
         let (prefix, budget) = (Key::new(b""), scan.budget);
         let query = match scan.is_reversed {
             true => KeyQuery::ReversePage { partition, prefix, after: scan.span.end(), budget },

@@ -93,7 +93,8 @@ impl Api {
         Ok(Stale { value: entry.map(found), age })
     }
 
-    /// Reads the version, size and TTL of a plain key. Its value stays at the replica, unless the key is locked.
+    /// Reads the version, size and TTL of a plain key. Its value stays at the replica, unless the key is
+    /// locked.
     pub async fn describe_without_value(
         &self,
         key: &str,

@@ -182,8 +182,9 @@ impl Api {
 
     /// The bound at which a round ends that counts plain keys by visiting them.
     ///
-    /// Counts can be added up only if all partitions stop at the same bound, so it has to be chosen beforehand. Keys
-    /// are hashed, so where one slice gets in any replica of one partition, one slice gets in each of the others.
+    /// Counts can be added up only if all partitions stop at the same bound, so it has to be chosen
+    /// beforehand. Keys are hashed, so where one slice gets in any replica of one partition, one slice gets
+    /// in each of the others.
     pub(super) async fn end_of_count(&self, scan: &Scan) -> Option<Key> {
         if scan.space != ScanSpace::Plain || !scan.shows.has_sums() || scan.sums_subtrees() {
             return None;
@@ -215,7 +216,8 @@ impl Api {
         Ok(lost.map(|view| view.partition).collect())
     }
 
-    /// When a partial scan gives up on the reads that begin now. It may wait twice, and still has to answer in time.
+    /// When a partial scan gives up on the reads that begin now. It may wait twice, and still has to answer
+    /// in time.
     pub(super) fn partial_deadline(&self) -> Instant {
         Instant::now() + self.info().settings.core.operation_deadline / 2
     }

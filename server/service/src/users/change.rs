@@ -165,8 +165,8 @@ impl UserChanges {
 }
 
 impl Api {
-    /// Atomically makes the changes that `edit` derives from the current users, and waits a bounded time until all members have them.
-    /// `what` names the action for the log.
+    /// Atomically makes the changes that `edit` derives from the current users, and waits a bounded time
+    /// until all members have them. `what` names the action for the log.
     pub async fn change_users<E: From<ApiError>>(
         &self,
         what: &'static str,

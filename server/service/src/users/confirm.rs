@@ -92,7 +92,8 @@ impl Api {
     async fn members_with_clients(&self) -> Result<Vec<v1::Member>, ApiError> {
         let (is_replaced, mut members) =
             (self.node_status().await?.is_fully_replicated, self.members().await?);
-        // As in `status`, a dead memory-only member is forgotten once its replicas are replaced. It returns only by starting over.
+        // As in `status`, a dead memory-only member is forgotten once its replicas are replaced. It returns
+        // only by starting over.
         members.retain(|m| {
             m.state() != State::Left && (m.state() != State::Dead || m.is_absent || !is_replaced)
         });

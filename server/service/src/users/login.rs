@@ -98,7 +98,8 @@ impl PasswordLogins {
         Arc::clone(&self.hashing).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Whether a password is worth checking. The debt comes first, or the remembered passwords could be guessed without a limit.
+    /// Whether a password is worth checking. The debt comes first, or the remembered passwords could be
+    /// guessed without a limit.
     fn admit(&self, name: &str, fingerprint: u64) -> Result<(), LoginError> {
         match self.failures.lock().get(name) {
             Some(failures) if failures.debt_until > Instant::now() + DEBT_MAX => Err(LoginError::TooMany),
@@ -148,7 +149,8 @@ impl Api {
         offload::join(checked).await.ok_or(LoginError::Wrong)
     }
 
-    /// What the ring stores of a user's password, if that is `password`. It checks no permissions, and counts no failure.
+    /// What the ring stores of a user's password, if that is `password`. It checks no permissions, and counts
+    /// no failure.
     pub async fn stored_password_if_same(
         &self,
         name: &str,

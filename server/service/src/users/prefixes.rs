@@ -127,7 +127,8 @@ fn blocked(cause: &str, fix: impl Into<String>) -> ApiError {
 }
 
 impl Api {
-    /// Asks the core to raise the feature level, after converting the users and roles if the new level changes the rule.
+    /// Asks the core to raise the feature level, after converting the users and roles if the new level
+    /// changes the rule.
     pub(crate) async fn raise_feature_level(
         &self,
         level: Level,
@@ -152,7 +153,8 @@ impl Api {
             if !report.old.is_empty() || !report.silent.is_empty() {
                 return Ok(reply);
             }
-            // Another node may have converted them meanwhile. A collection that is newer than that gets no grant.
+            // Another node may have converted them meanwhile. A collection that is newer than that gets no
+            // grant.
             if !report.level.includes(Level::L7) {
                 node.convert_prefixes().await?;
             }

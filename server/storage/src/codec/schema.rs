@@ -42,7 +42,8 @@ pub(super) struct Times {
     pub renewed_ms: u64,
 }
 
-/// A [`Record`] of which only the kinds that make up most of a log are recognised, and their contents skipped.
+/// A [`Record`] of which only the kinds that make up most of a log are recognised, and their contents
+/// skipped.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct BulkRecord {
     #[prost(bytes = "bytes", optional, tag = "3")]

@@ -23,7 +23,8 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    /// The disk of a data directory. If this process is root, the files that it creates go to the directory's user.
+    /// The disk of a data directory. If this process is root, the files that it creates go to the directory's
+    /// user.
     pub fn for_directory(path: &Path) -> OsDisk {
         OsDisk { owner: Owner::of(path) }
     }

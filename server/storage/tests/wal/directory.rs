@@ -16,8 +16,8 @@ fn files_in(disk: &MemoryDisk, folder: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)>
     inside.map(|(path, bytes)| (path.file_name().expect("a name").into(), bytes)).collect()
 }
 
-/// Interrupts `operation` at every step and in every way, and again at each step of the next start. Then either
-/// the old log must be unchanged, or `check_done` must pass.
+/// Interrupts `operation` at every step and in every way, and again at each step of the next start. Then
+/// either the old log must be unchanged, or `check_done` must pass.
 fn interrupt(operation: impl Fn(&DataDir) -> Result<(), Error>, check_done: impl Fn(&MemoryDisk)) {
     let old = files_in(&disk_with(&BATCHES[..OLD_BATCHES], SEGMENT_BYTES), Path::new(PATH));
     for step in 0.. {

@@ -1,5 +1,5 @@
-//! The directory `tests/format-1` was written by the first release with storage. Never regenerate it: every later
-//! release must read it to the same contents.
+//! The directory `tests/format-1` was written by the first release with storage. Never regenerate it: every
+//! later release must read it to the same contents.
 
 use crate::samples::{NODE, ballot, every_record, node_record, node_ref, put};
 use crate::support::{disk_with, image, replay};
@@ -128,8 +128,8 @@ fn the_times_of_a_record_keep_their_bytes() {
     );
 }
 
-/// Release 0.10 adds these records and entries to format 1, from feature level 8 on. The log's id and first index are a hash of
-/// its members, which must not change either.
+/// Release 0.10 adds these records and entries to format 1, from feature level 8 on. The log's id and first
+/// index are a hash of its members, which must not change either.
 #[test]
 fn the_records_of_a_shared_log_keep_their_bytes() {
     let nodes = vec![node_ref(NODE.0, "192.0.2.4:14195"), node_ref(7, "192.0.2.5:14195")];

@@ -121,7 +121,8 @@ pub(crate) fn every_record() -> Vec<WalRecord> {
     ]
 }
 
-/// Batches 1 to 12. They are empty, small, full of zeros or larger than a segment, and obsolete the older ones.
+/// Batches 1 to 12. They are empty, small, full of zeros or larger than a segment, and obsolete the older
+/// ones.
 pub(crate) static BATCHES: LazyLock<Vec<WriteBatch>> = LazyLock::new(|| {
     let records = |number: u8| match number % 6 {
         1 => every_record(),

@@ -14,7 +14,8 @@ use store::Key;
 const SERIES_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
 
-/// Adds the collections that this node leads, and its own clients' rates. Without `shows_names`, none gets a series.
+/// Adds the collections that this node leads, and its own clients' rates. Without `shows_names`, none gets a
+/// series.
 pub fn scrape_collections(e: &mut Exposition, local: &LocalCollections, shows_names: bool) {
     let series_max = if shows_names { SERIES_MAX } else { 0 };
     let mut led: Vec<&CollectionSummary> =

@@ -159,7 +159,8 @@ fn availability(e: &mut Exposition, a: &AvailabilityStatus) {
     e.count("kvnode_replicas_failed", &[], to_u64(a.stopped.len()));
 }
 
-/// Each address has one series, even just after a restart. The node's own has zeros, so that the metrics always exist.
+/// Each address has one series, even just after a restart. The node's own has zeros, so that the metrics
+/// always exist.
 fn links(e: &mut Exposition, s: &NodeStatus) {
     let own =
         LinkStatus { peer: s.node, round_trip: None, bytes_per_second: 0, backlog_bytes: 0, sent_bytes: 0 };

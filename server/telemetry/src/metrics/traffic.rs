@@ -24,7 +24,8 @@ pub enum OperationKind {
     Change,
     /// A call within a transaction: the commit, or a step before it.
     Transaction,
-    /// A write to a collection that changes nothing unless its comparisons hold. It has the label of a change.
+    /// A write to a collection that changes nothing unless its comparisons hold. It has the label of a
+    /// change.
     ConditionalChange,
     /// A request for a commit's point, or the release of a reservation. Only its failures are counted.
     Point,
@@ -193,7 +194,8 @@ fn abort_reason(kind: OperationKind, reply: &Reply) -> Option<&'static str> {
     }
 }
 
-/// The outcome under which a reply is counted. An edit that a collection has evaluated is done, unless a quota refuses it.
+/// The outcome under which a reply is counted. An edit that a collection has evaluated is done, unless a
+/// quota refuses it.
 pub fn outcome(reply: &Reply) -> OutcomeKind {
     if let Some(failure) = failure(reply) {
         let is_unknown = matches!(failure, Failure::Unknown { .. } | Failure::CommitUnknown);

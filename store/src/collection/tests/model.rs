@@ -1,5 +1,5 @@
-//! Compares a collection with a model that keeps a full copy of each revision, while the collection settles at random times, is
-//! pinned by a backup, and is replaced by its own snapshots.
+//! Compares a collection with a model that keeps a full copy of each revision, while the collection settles
+//! at random times, is pinned by a backup, and is replaced by its own snapshots.
 
 use crate::admin::AdminStep;
 use crate::backup::{BackupEntry, PinId};

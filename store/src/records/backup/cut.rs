@@ -36,10 +36,12 @@ pub struct CutView<'a> {
 }
 
 impl Records {
-    /// Pins the plain keys of the current state, whose last log entry is `index`. [`Records::unpin`] drops the pin. The
-    /// summary lists the transactions that hold locks or have committed here, for the node that coordinates the cut.
+    /// Pins the plain keys of the current state, whose last log entry is `index`. [`Records::unpin`] drops
+    /// the pin. The summary lists the transactions that hold locks or have committed here, for the node that
+    /// coordinates the cut.
     pub fn pin_for_cut(&mut self, cut: u64, index: Index) -> PinSummary {
-        // A cut's number takes the place of a backup's. `round` counts the attempts of a backup, and is not used here.
+        // A cut's number takes the place of a backup's. `round` counts the attempts of a backup, and is not
+        // used here.
         let mut pin = self.pin_plain_keys(PinId { backup: cut, round: 0 }, index);
         // Only the coordinator needs these lists, so the pin does not keep them.
         let without_lists = PinSummary { locked_by: Vec::new(), commits: Vec::new(), ..pin.summary };
@@ -49,8 +51,9 @@ impl Records {
         summary
     }
 
-    /// Gives the keys that were locked at the cut the writes of the transactions in `committed`, which must be sorted. `id`
-    /// names the cut of a client's snapshot, or a *link*: one backup in a chain of incremental backups (`backup::delta`).
+    /// Gives the keys that were locked at the cut the writes of the transactions in `committed`, which must
+    /// be sorted. `id` names the cut of a client's snapshot, or a *link*: one backup in a chain of
+    /// incremental backups (`backup::delta`).
     pub fn resolve_cut(&mut self, id: u64, committed: &[TxId]) {
         let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(id) || pin.is_of_link(id)) else {
             return;
@@ -60,7 +63,8 @@ impl Records {
                 continue;
             }
             let position = BackupPosition::Key(key.clone());
-            // The key as the lock's write leaves it, which is `None` for a deletion. It replaces the key's saved state.
+            // The key as the lock's write leaves it, which is `None` for a deletion. It replaces the key's
+            // saved state.
             let entry = pin.resolve(&position, &[lock.tx]);
             pin.saved_bytes += entry.as_ref().map_or(0, BackupEntry::size_bytes);
             pin.saved.insert(position, entry);
@@ -76,8 +80,8 @@ impl Records {
         self.pins.iter().find(|pin| pin.is_of_cut(cut)).map(|pin| CutView { records: self, pin })
     }
 
-    /// The oldest revision at which a snapshot reads the collections. That is a pin's `version_max`, the highest revision that
-    /// the partition could have at the cut.
+    /// The oldest revision at which a snapshot reads the collections. That is a pin's `version_max`, the
+    /// highest revision that the partition could have at the cut.
     pub fn oldest_cut_revision(&self) -> Option<Index> {
         self.pins.iter().filter(|pin| !pin.is_of_backup).map(|pin| pin.summary.version_max).min()
     }
@@ -164,9 +168,9 @@ impl<'a> CutView<'a> {
         })
     }
 
-    /// The clients' collections from the name `start` on. Each comes with the revision at which to read it to see the cut, or
-    /// with `None` if it is empty and has not changed since the cut. The whole result is `None` if a collection may have been
-    /// dropped since.
+    /// The clients' collections from the name `start` on. Each comes with the revision at which to read it to
+    /// see the cut, or with `None` if it is empty and has not changed since the cut. The whole result is
+    /// `None` if a collection may have been dropped since.
     pub fn collections_from(
         self,
         start: &Key,
@@ -174,8 +178,8 @@ impl<'a> CutView<'a> {
         let collections = &self.records.collections;
         let cut_revision = self.pin.summary.version_max;
         let of_clients = collections.all.range(start.clone()..).filter(|(name, _)| is_of_clients(name));
-        // `dropped` is the highest revision of any dropped collection. Such a collection leaves no name behind, so the list
-        // could lack one that existed at the cut.
+        // `dropped` is the highest revision of any dropped collection. Such a collection leaves no name
+        // behind, so the list could lack one that existed at the cut.
         if collections.dropped > cut_revision {
             return None;
         }

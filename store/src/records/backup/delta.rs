@@ -44,7 +44,8 @@ use core::ops::{Bound, ControlFlow};
 use plan::DeltaPlan;
 use ring::PartitionId;
 
-/// A page is also full after enough work, which is counted in bytes. This is the cost of an entry that yields no change.
+/// A page is also full after enough work, which is counted in bytes. This is the cost of an entry that yields
+/// no change.
 const STEP_BYTES: usize = 4;
 /// The cost of a search in a tree, in the same unit.
 const SEARCH_BYTES: usize = 64;
@@ -52,7 +53,8 @@ const SEARCH_BYTES: usize = 64;
 /// The additional state of a pin whose backup is a link of a chain.
 #[derive(Debug)]
 pub(super) struct LinkPin {
-    /// Whether the keys that were locked at the cut have got the writes of the transactions that had committed.
+    /// Whether the keys that were locked at the cut have got the writes of the transactions that had
+    /// committed.
     pub(super) is_resolved: bool,
     /// The version of the last removal of a plain key.
     removed: Index,
@@ -76,7 +78,8 @@ impl EntryState {
         entry.map_or(EntryState::Deleted, |entry| EntryState::Written(Box::new(entry)))
     }
 
-    /// The state of a key that the pin has saved. Every write after the earlier cut has a version above `since`.
+    /// The state of a key that the pin has saved. Every write after the earlier cut has a version above
+    /// `since`.
     fn of_saved_key(entry: Option<&BackupEntry>, since: Index) -> EntryState {
         match entry {
             Some(entry) if entry.version() <= since => EntryState::Unchanged,
@@ -90,8 +93,8 @@ impl Records {
     pub fn progress(&self, index: Index) -> PartitionProgress {
         let version = self.version_at(index);
         let writes = self.locks.values().filter(|lock| lock.intent != Intent::Keep);
-        // Every later write of a plain key has a version above the watermark. A transaction's write gets the version of its
-        // lock, so the watermark stays below each pending write.
+        // Every later write of a plain key has a version above the watermark. A transaction's write gets the
+        // version of its lock, so the watermark stays below each pending write.
         let watermark = writes.map(|lock| lock.version.saturating_sub(1)).fold(version, Index::min);
         PartitionProgress {
             mark: PartitionMark { index, version, watermark },
@@ -110,8 +113,9 @@ impl Records {
         Some(PartitionProgress { entries, ..self.progress(index) })
     }
 
-    /// Adds the changes since a mark that follow `cursor` to a page, until that is full. Returns the next cursor, or `None` if
-    /// there is no such pin at `index`, or if tombstones that the delta relies on were compacted between two pages.
+    /// Adds the changes since a mark that follow `cursor` to a page, until that is full. Returns the next
+    /// cursor, or `None` if there is no such pin at `index`, or if tombstones that the delta relies on were
+    /// compacted between two pages.
     pub fn read_delta(
         &mut self,
         partition: PartitionId,
@@ -138,7 +142,8 @@ impl Records {
         Some(reader.read(partition, cursor).break_value().unwrap_or(DeltaCursor::End))
     }
 
-    /// A collection as the pin sees it: the copy that the pin has kept if it was replaced since, or else the current one.
+    /// A collection as the pin sees it: the copy that the pin has kept if it was replaced since, or else the
+    /// current one.
     fn pinned_collection<'a>(&'a self, pin: &'a Pin, name: &Key) -> Option<&'a Collection> {
         pin.kept.get(name).map(|kept| &**kept).or_else(|| self.collections.all.get(name))
     }
@@ -199,7 +204,8 @@ impl<'a> DeltaReader<'a> {
         ControlFlow::Continue(())
     }
 
-    /// The next collection by name: one that the pin has, or one that was replaced or removed since the earlier cut.
+    /// The next collection by name: one that the pin has, or one that was replaced or removed since the
+    /// earlier cut.
     fn collection_after(&self, last_done: Option<&Key>) -> Option<&'a Key> {
         let from = last_done.map_or(Bound::Unbounded, Bound::Excluded);
         let pinned = self.records.next_pinned_collection(self.pin, from).map(|(name, _)| name);
@@ -219,8 +225,8 @@ impl<'a> DeltaReader<'a> {
             let BackupPosition::Key(key) = position else { return None };
             Some((key, EntryState::of_saved_key(entry.as_ref(), watermark)))
         });
-        // Only keys above the version `floor` have to be visited. A list has to name the unchanged keys too, so it has no
-        // floor.
+        // Only keys above the version `floor` have to be visited. A list has to name the unchanged keys too,
+        // so it has no floor.
         let floor = if is_listed { None } else { Some(watermark) };
         let current = records.records.iter_newer(after, floor).map(|stored| {
             let (key, record) = (stored.key, RecordRef::of(stored));
@@ -236,7 +242,8 @@ impl<'a> DeltaReader<'a> {
         if self.plan.lists_collections() {
             self.page.push(BackupChange::KeepCollection(name.clone()));
         }
-        // The collection may have been replaced, or its quota set. So the delta repeats the quota and lists the leases.
+        // The collection may have been replaced, or its quota set. So the delta repeats the quota and lists
+        // the leases.
         if self.plan.restates(name) {
             let position = BackupPosition::Quota(name.clone());
             let quota = self.pin.saved.get(&position).cloned().flatten();
@@ -274,14 +281,15 @@ impl<'a> DeltaReader<'a> {
 
     /// Whether the history of a collection may lack a deletion since the earlier cut.
     fn lists_items(&self, name: &Key, collection: &Collection) -> bool {
-        // The delta needs the tombstones from revision `since.version + 1` on, which a later compaction revision may have
-        // removed. And an empty collection may be only the stand-in for one that was removed as a whole, which leaves no
-        // tombstones.
+        // The delta needs the tombstones from revision `since.version + 1` on, which a later compaction
+        // revision may have removed. And an empty collection may be only the stand-in for one that was
+        // removed as a whole, which leaves no tombstones.
         collection.compacted() > self.since.version.saturating_add(1)
             || (self.plan.restates(name) && collection.item_count() == 0)
     }
 
-    /// Adds the changes of a collection's items from the first one, unless it has not changed since the earlier cut.
+    /// Adds the changes of a collection's items from the first one, unless it has not changed since the
+    /// earlier cut.
     fn begin_items(&mut self, name: &Key, collection: &Collection) -> ControlFlow<DeltaCursor> {
         let is_listed = self.lists_items(name, collection);
         if is_listed {
@@ -370,7 +378,8 @@ impl<'a> DeltaReader<'a> {
     }
 }
 
-/// Merges two sequences that are sorted by name. If both have a name, the saved state replaces the current one.
+/// Merges two sequences that are sorted by name. If both have a name, the saved state replaces the current
+/// one.
 fn overlay<N: Ord>(
     saved: impl Iterator<Item = (N, EntryState)>,
     current: impl Iterator<Item = (N, EntryState)>,

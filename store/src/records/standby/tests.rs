@@ -96,7 +96,8 @@ fn point() -> impl Strategy<Value = Point> {
 }
 
 proptest! {
-    /// Every name of the former point is deleted after the puts, as the follower may do. Earlier steps arrive again at random.
+    /// Every name of the former point is deleted after the puts, as the follower may do. Earlier steps arrive
+    /// again at random.
     #[test]
     fn a_standby_and_its_snapshots_hold_exactly_each_point_whichever_steps_arrive_late(
         points in proptest::collection::vec(point(), 2..5),

@@ -108,7 +108,8 @@ impl Writer {
                     result.map(|lease| held.push_back((key, lease)))
                 }
                 2 => self.grant(&kv, &format!("{EXPIRING}{value}"), value, SHORT_TTL).await.map(drop),
-                // Half as frequent as grants, so leases have been through more and more outages when they are revoked.
+                // Half as frequent as grants, so leases have been through more and more outages when they are
+                // revoked.
                 3 => self.revoke_oldest(&kv, &mut held).await,
                 4..=5 => self.read_revision(&kv).await,
                 _ => {

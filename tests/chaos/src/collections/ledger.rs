@@ -1,4 +1,5 @@
-//! The responses that the clients of one collection received, and the checks against what its watches and a final list show.
+//! The responses that the clients of one collection received, and the checks against what its watches and a
+//! final list show.
 
 use client::{Item, Revision, Value};
 use harness::Res;
@@ -41,7 +42,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Records the revision of a response. `floor` is the lowest that it may be, given what was seen before the request.
+    /// Records the revision of a response. `floor` is the lowest that it may be, given what was seen before
+    /// the request.
     pub(super) fn observe(&mut self, floor: u64, revision: u64) {
         if revision < floor {
             self.violations.push(format!("the revision fell: {revision} after {floor} was reached"));
@@ -49,7 +51,8 @@ impl Ledger {
         self.revision_max = self.revision_max.max(revision);
     }
 
-    /// Checks that `delivered` is the history of the writes, without gaps or duplicates, and that it leads to `items`.
+    /// Checks that `delivered` is the history of the writes, without gaps or duplicates, and that it leads to
+    /// `items`.
     pub(super) fn check_watch(&self, delivered: &[Revision], items: &[Item]) -> Res<()> {
         let mut state: BTreeMap<&str, &Item> = BTreeMap::new();
         let (mut seen, mut last) = (BTreeSet::new(), 0);

@@ -82,7 +82,8 @@ fn receive(mut socket: &Socket, arrived: mpsc::Sender<Packet>, stop: &AtomicBool
     // The id is the start of the first attribute. A read discards the rest of the message.
     let mut message = [0; VALUE_OFFSET + 4];
     while !stop.load(Ordering::Relaxed) {
-        // A read fails when it times out, or when the socket has overflowed and the kernel has dropped packets.
+        // A read fails when it times out, or when the socket has overflowed and the kernel has dropped
+        // packets.
         if socket.read(&mut message).is_ok() && message[4..6] == NFQNL_MSG_PACKET.to_ne_bytes() {
             let id = std::array::from_fn(|at| message[VALUE_OFFSET + at]);
             if arrived.send((id, Instant::now())).is_err() {

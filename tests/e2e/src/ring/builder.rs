@@ -32,7 +32,8 @@ enum Backend {
     /// Processes, in the namespaces of their places.
     Processes,
     Containers(Arc<(Network, Image)>),
-    /// Containers on machines, each given by its address and process id, with these options of `docker create`.
+    /// Containers on machines, each given by its address and process id, with these options of
+    /// `docker create`.
     Overlay {
         hosts: Vec<(Ipv4Addr, u32)>,
         options: Vec<String>,
@@ -113,8 +114,8 @@ impl Ring {
         }
     }
 
-    /// Processes in new namespaces of the fault [`network`], which holds one ring. A durable node joins at all addresses,
-    /// and a memory-only one at those that run.
+    /// Processes in new namespaces of the fault [`network`], which holds one ring. A durable node joins at
+    /// all addresses, and a memory-only one at those that run.
     pub fn namespaces(size: usize) -> Res<Builder> {
         let mut places = Vec::new();
         for (index, ip) in consecutive(Ipv4Addr::new(10, 77, 0, 2), size).into_iter().enumerate() {
@@ -125,15 +126,17 @@ impl Ring {
         Ok(Builder { seeds: None, timeout: RECOVERY_TIMEOUT, ..Ring::in_places(places) })
     }
 
-    /// Containers of a new image on a new network, from 10.2.1.3 upward. They get `LISTEN_ADDRESS` and `JOIN_IP`.
+    /// Containers of a new image on a new network, from 10.2.1.3 upward. They get `LISTEN_ADDRESS` and
+    /// `JOIN_IP`.
     pub fn containers(size: usize) -> Res<Builder> {
         let image = Image::build()?;
         let backend = Backend::Containers(Arc::new((Network::create()?, image)));
         Ok(Builder { backend, ..Ring::at(&consecutive(Ipv4Addr::new(10, 2, 1, 3), size)) })
     }
 
-    /// A container of the image `kvnode` for each of `hosts`, from 10.2.1.3 upward. Its name is its address, and its zone is
-    /// its host, which publishes client ports from 8000 upward. `options` go to `docker create`, and name the network.
+    /// A container of the image `kvnode` for each of `hosts`, from 10.2.1.3 upward. Its name is its address,
+    /// and its zone is its host, which publishes client ports from 8000 upward. `options` go to
+    /// `docker create`, and name the network.
     pub fn overlay(hosts: &[&Machine], options: &[&str]) -> Builder {
         let backend = Backend::Overlay {
             hosts: hosts.iter().map(|host| (host.ip(), host.pid())).collect(),
@@ -144,7 +147,8 @@ impl Ring {
 }
 
 impl Builder {
-    /// Adds flags for processes. `{ip}` and `{index}` stand for those of each node, and `{zone}` for one of three zones, in turn.
+    /// Adds flags for processes. `{ip}` and `{index}` stand for those of each node, and `{zone}` for one of
+    /// three zones, in turn.
     pub fn flags(mut self, flags: &[&str]) -> Builder {
         assert!(matches!(self.backend, Backend::Processes), "only processes take flags");
         self.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
@@ -168,12 +172,14 @@ impl Builder {
         Builder { command: Some(Arc::new(command)), ..self }
     }
 
-    /// Makes every node join at the first `count` addresses, and not only at the first. With 0 there is no `--join`.
+    /// Makes every node join at the first `count` addresses, and not only at the first. With 0 there is no
+    /// `--join`.
     pub fn seeds(self, count: usize) -> Builder {
         Builder { seeds: Some(count), ..self }
     }
 
-    /// Gives a ring of local processes this past when it is started as a whole, unless its flags name data directories.
+    /// Gives a ring of local processes this past when it is started as a whole, unless its flags name data
+    /// directories.
     pub fn history(self, history: Option<History>) -> Builder {
         Builder { history, ..self }
     }
@@ -207,7 +213,8 @@ impl Builder {
         ring.start_missing().map(|()| ring)
     }
 
-    /// The same with all addresses as seeds, and with data directories below `parent` that are deleted with the ring.
+    /// The same with all addresses as seeds, and with data directories below `parent` that are deleted with
+    /// the ring.
     pub fn start_durable(&self, parent: &Path) -> Res<Ring> {
         let data = temporary_in(parent)?;
         let plan = Builder { data: Some(data.path().to_owned()), ..self.clone() };

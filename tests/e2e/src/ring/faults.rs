@@ -1,4 +1,5 @@
-//! Faults and restarts. A method that ends one returns once the ring is healthy again, so faults never overlap.
+//! Faults and restarts. A method that ends one returns once the ring is healthy again, so faults never
+//! overlap.
 
 use super::Ring;
 use crate::Res;

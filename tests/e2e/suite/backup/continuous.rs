@@ -67,7 +67,8 @@ fn wait_settled(nodes: &[Node]) -> Res<()> {
     wait_saved(nodes)
 }
 
-/// Restores a point into a new ring, and checks the total. Returns the point's savings, and the ring's only node.
+/// Restores a point into a new ring, and checks the total. Returns the point's savings, and the ring's only
+/// node.
 fn restore(runtime: &Runtime, env: &[(&str, &str)], point: &[&str]) -> Res<(i64, Node)> {
     let node = Ring::at(&[loopback(20)]).start_node()?;
     let restored = kvnode(env, &[&["restore", DESTINATION, "--endpoint", &node.endpoint()], point].concat())?;

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 const FLAGS: [&str; 5] = ["--backup-to", DESTINATION, "--backup-continuous", "--backup-every", "1s"];
-/// The checking time is 30 intervals, and twice that if the turn passes to another node. The rest is for that node to take over.
+/// The checking time is 30 intervals, and twice that if the turn passes to another node. The rest is for that
+/// node to take over.
 const CHECKING_TIME: Duration = Duration::from_secs(80);
 const HOLDER: &str = "this node saves the ring's changes";
 
@@ -85,7 +86,8 @@ impl Bank {
         Ok((unsaved.map(|unsaved| self.acknowledged_before(asked - unsaved)), status["findings"].to_string()))
     }
 
-    /// Waits until `status` calls a transfer saved that is still to come, and returns the last one that it does.
+    /// Waits until `status` calls a transfer saved that is still to come, and returns the last one that it
+    /// does.
     fn wait_saved(&self) -> Res<i64> {
         let before = self.acknowledged_before(Instant::now());
         eventually("a new transfer is saved", || match self.status()? {
@@ -156,7 +158,8 @@ impl Bank {
         })
     }
 
-    /// Within the checking time, `status` must report the harm. Whatever it still calls saved then must be restored.
+    /// Within the checking time, `status` must report the harm. Whatever it still calls saved then must be
+    /// restored.
     fn suffer(&mut self, harm: Harm, kills: bool) -> Res<()> {
         let (base, deltas) = self.chain()?;
         let (began, before) = (Instant::now(), self.acknowledged_before(Instant::now()));
@@ -193,7 +196,8 @@ impl Bank {
             self.heal();
         }
         let saved = self.wait_saved()?;
-        // The deltas of the new chain are hidden too, and have been called saved for less than the checking time.
+        // The deltas of the new chain are hidden too, and have been called saved for less than the checking
+        // time.
         self.restore(if harm == Harm::HideDeltas { before } else { saved })
     }
 }
@@ -203,7 +207,8 @@ fn sequence(base: &str) -> String {
     format!("-{}-", base.split('-').nth(3).unwrap_or_default())
 }
 
-/// Transfers with locks and TTLs go on, while nodes are killed and the bucket loses, damages, hides and delays files.
+/// Transfers with locks and TTLs go on, while nodes are killed and the bucket loses, damages, hides and
+/// delays files.
 pub(crate) fn harms() -> Res<()> {
     let (runtime, bucket) = (Runtime::new().map_err(text)?, UnreliableBucket::start()?);
     let ring = Ring::processes(3).flags(&FLAGS).env(&bucket.env()).start()?;
@@ -228,7 +233,8 @@ pub(crate) fn harms() -> Res<()> {
         bank.suffer(harm, kills)?;
         bank.heal();
         if harm == Harm::HideDeltas {
-            // A check may just have found the new chain hidden too, and the next harm must hit a chain that is whole.
+            // A check may just have found the new chain hidden too, and the next harm must hit a chain that
+            // is whole.
             bank.wait_saved()?;
             kvnode(&[], &["backup", "--now", "--endpoint", &bank.ring.endpoint(0)])?;
         }

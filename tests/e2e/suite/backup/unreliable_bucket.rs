@@ -1,4 +1,5 @@
-//! An S3 bucket in memory that can lose, damage, hide and delay objects. Its policy allows only new objects, of one part.
+//! An S3 bucket in memory that can lose, damage, hide and delay objects. Its policy allows only new objects,
+//! of one part.
 
 use super::text;
 use harness::Res;

@@ -1,4 +1,5 @@
-//! What each protocol is asked. The ring has the plain keys `large` and `medium`, and the prefixes `tree/` and `wake` in `shared`.
+//! What each protocol is asked. The ring has the plain keys `large` and `medium`, and the prefixes `tree/`
+//! and `wake` in `shared`.
 
 use super::calls::Call;
 use base64::Engine;

@@ -1,4 +1,5 @@
-//! Bursts of concurrent single writes, which the Rust, Go and asyncio clients combine. Each write adds 1 to a key of its own.
+//! Bursts of concurrent single writes, which the Rust, Go and asyncio clients combine. Each write adds 1 to a
+//! key of its own.
 
 use super::driver::Reply;
 use harness::Res;
@@ -22,7 +23,8 @@ pub(super) fn summarize(reply: Reply) -> Reply {
     }
 }
 
-/// Compares the outcome of each call with its key, and describes the outcomes. A burst is its prefix and its summarized reply.
+/// Compares the outcome of each call with its key, and describes the outcomes. A burst is its prefix and its
+/// summarized reply.
 pub(super) fn check<'a>(
     bursts: impl Iterator<Item = (String, &'a Reply)>,
     value: impl Fn(&str) -> Res<i64>,

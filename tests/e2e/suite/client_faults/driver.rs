@@ -15,7 +15,8 @@
 //! | `cancel MICROSECONDS COMMAND` | Runs a command, and cancels it after that time |
 //! | `fork`, `exit` | In Python, has a child process answer the commands until it exits |
 //!
-//! Where a library has no mixed transaction in one call, `count Mixed OneCall` runs a function that reads nothing.
+//! Where a library has no mixed transaction in one call, `count Mixed OneCall` runs a function that reads
+//! nothing.
 //!
 //! The answer is `ok` with any value, or `not-applied` or `unknown` with the error.
 

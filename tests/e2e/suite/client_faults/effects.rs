@@ -1,8 +1,8 @@
 //! Counts the effects of each call of the application.
 //!
-//! Each call reads the key `other`, which never exists, and then raises a counter of its own, which did not exist
-//! either. So no version check stops a second application: the call either adds to its counter without reading it, or
-//! finds it absent again after [`Effects::collect`] has deleted it.
+//! Each call reads the key `other`, which never exists, and then raises a counter of its own, which did not
+//! exist either. So no version check stops a second application: the call either adds to its counter without
+//! reading it, or finds it absent again after [`Effects::collect`] has deleted it.
 //!
 //! Invariants, which [`Effects::check`] checks:
 //! 1. A call has one effect after a success, none after a denial, and at most one after an unknown outcome.

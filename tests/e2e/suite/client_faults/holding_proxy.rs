@@ -1,7 +1,7 @@
 //! An HTTP proxy for JSON and gRPC that keeps a copy of each commit, and delivers it again on request.
 //!
-//! It can also lose the first sending of each call, and make the others wait. It passes all other requests at once.
-//! It refuses streams of calls, on which a proxy could repeat nothing.
+//! It can also lose the first sending of each call, and make the others wait. It passes all other requests at
+//! once. It refuses streams of calls, on which a proxy could repeat nothing.
 
 use super::effects::KEY_PATTERN;
 use super::lossy_proxy::Loss;

@@ -1,7 +1,8 @@
 //! Commits that reach the ring again after it has forgotten their ids, or after it was restored.
 //!
-//! Each client makes each kind of [counted call](super::effects) through a [`HoldingProxy`]. Each kind has a driver of its
-//! own, so that all calls suffer a fault at once, and the ids need to be forgotten only a few times.
+//! Each client makes each kind of [counted call](super::effects) through a [`HoldingProxy`]. Each kind has a
+//! driver of its own, so that all calls suffer a fault at once, and the ids need to be forgotten only a few
+//! times.
 
 use super::BEHIND_NAT;
 use super::driver::{Driver, Language, Reply};
@@ -94,7 +95,8 @@ impl Scenario {
         Ok(Scenario { stage, clients, writes, missed: Vec::new() })
     }
 
-    /// Has each client make a call, whose first commit suffers `loss`. Its next commit waits while `fault` runs.
+    /// Has each client make a call, whose first commit suffers `loss`. Its next commit waits while `fault`
+    /// runs.
     fn call(&mut self, loss: Option<Loss>, fault: Fault<'_>) -> Res<Vec<(String, Reply)>> {
         let Scenario { stage, clients, writes, .. } = self;
         let keys =
@@ -120,8 +122,8 @@ impl Scenario {
         Ok(keys.into_iter().zip(replies).collect())
     }
 
-    /// Makes calls until each client has had a commit held and got the expected reply. Returns the keys of those calls.
-    /// The proxy repeats each commit at once, and again after its counter was deleted.
+    /// Makes calls until each client has had a commit held and got the expected reply. Returns the keys of
+    /// those calls. The proxy repeats each commit at once, and again after its counter was deleted.
     fn step(
         &mut self,
         name: &str,
@@ -154,7 +156,8 @@ impl Scenario {
         Ok(reached.into_iter().flatten().collect())
     }
 
-    /// Delivers all commits again, and checks the effects of all calls. The ring must refuse those of the calls `late`.
+    /// Delivers all commits again, and checks the effects of all calls. The ring must refuse those of the
+    /// calls `late`.
     fn finish(mut self, late: &[String]) -> Res<()> {
         let keys = Vec::from_iter(load::calls(&self.clients).into_iter().map(|call| call.key));
         let mut unrefused: BTreeMap<&String, String> = late.iter().map(|key| (key, String::new())).collect();
@@ -192,7 +195,8 @@ fn hold_beyond_retention(languages: &[Language]) -> Res<()> {
     )?);
     let forget: Fault<'_> = &|stage, _| stage.collect().and_then(|()| stage.site.wait_ids_forgotten());
     late.extend(scenario.step("a late repetition", Some(Loss::Response), forget, is_unknown)?);
-    // The collection's partition then has an id to forget. That of a plain key may have none, and may still commit.
+    // The collection's partition then has an id to forget. That of a plain key may have none, and may still
+    // commit.
     let write_and_forget: Fault<'_> =
         &|stage, keys| effects::block(&stage.site, keys).and_then(|()| forget(stage, keys));
     scenario.step("a late first sending", None, write_and_forget, |write, reply| {
@@ -202,8 +206,8 @@ fn hold_beyond_retention(languages: &[Language]) -> Res<()> {
     scenario.finish(&late)
 }
 
-/// Each call succeeds, is denied, and stays unknown, and the proxy delivers its commits again before and after the ring
-/// has forgotten their ids.
+/// Each call succeeds, is denied, and stays unknown, and the proxy delivers its commits again before and
+/// after the ring has forgotten their ids.
 pub(crate) fn held() -> Res<()> {
     hold_beyond_retention(&Language::WITH_COMMAND_LINE)
 }
@@ -219,8 +223,8 @@ pub(crate) fn wrong_clients() -> Res<()> {
     })
 }
 
-/// A node is paused with one copy of each commit under way, and another in its sockets. The clients carry on at another
-/// node, and the first one resumes when the ring has forgotten the ids.
+/// A node is paused with one copy of each commit under way, and another in its sockets. The clients carry on
+/// at another node, and the first one resumes when the ring has forgotten the ids.
 pub(crate) fn paused() -> Res<()> {
     let site = Site::start_forgetful(BEHIND_NAT, RETENTION)?;
     let sleeper = site.node(2)?.client_addr();

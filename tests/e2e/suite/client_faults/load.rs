@@ -70,7 +70,8 @@ pub(super) struct Client {
     pub(super) name: String,
     /// How long the function of a counted transaction takes.
     pub(super) function_time: Duration,
-    /// The key from which its transfers take. If clients share it, a transfer may give up after many conflicts.
+    /// The key from which its transfers take. If clients share it, a transfer may give up after many
+    /// conflicts.
     pub(super) source: String,
     ledger: Vec<(Write, Reply)>,
     /// How many events its watch has delivered, if it has one.

@@ -1,4 +1,5 @@
-//! An HAProxy that sends a request again to another node. It buffers each request for that, and so passes no stream of calls.
+//! An HAProxy that sends a request again to another node. It buffers each request for that, and so passes no
+//! stream of calls.
 
 use super::driver::Language;
 use super::site::{Site, TIMEOUT};

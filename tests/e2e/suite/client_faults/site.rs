@@ -30,7 +30,8 @@ pub(crate) struct Site {
     is_paused: [bool; NODES],
     /// The program of the nodes that start, if not the one under test.
     program: Option<PathBuf>,
-    /// The program that the ring began with. It stays the command line, because nodes are upgraded before their clients.
+    /// The program that the ring began with. It stays the command line, because nodes are upgraded before
+    /// their clients.
     first_program: Option<PathBuf>,
 }
 

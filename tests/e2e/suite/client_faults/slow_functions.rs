@@ -21,7 +21,8 @@ fn post(site: &Site, method: &str, request: &Value) -> Res<Value> {
     serde_json::from_str(&body).map_err(|e| format!("{method} gave {body}: {e}"))
 }
 
-/// A commit that the partition of a slow call refuses once it has forgotten an id that is recorded from now on.
+/// A commit that the partition of a slow call refuses once it has forgotten an id that is recorded from now
+/// on.
 fn probe(site: &Site, key: &str, space: Space) -> Res<Value> {
     let (id, put) =
         (format!("{:032x}", rand::random::<u128>()), json!([{"put": {"key": "probe", "value": 1}}]));
@@ -36,7 +37,8 @@ fn probe(site: &Site, key: &str, space: Space) -> Res<Value> {
     Ok(commit)
 }
 
-/// Has the partition of a slow call record an id. The other clients spread their commits over all partitions, and may miss it.
+/// Has the partition of a slow call record an id. The other clients spread their commits over all partitions,
+/// and may miss it.
 fn record_id(site: &Site, key: &str, space: Space) -> Res<()> {
     sleep(RECORD_AFTER);
     until("the partition records an id", TIMEOUT, || {
@@ -65,7 +67,8 @@ fn call_slowly(site: &Site, client: &mut Client, space: Space) -> Res<()> {
     })
 }
 
-/// All slow calls run at once, while other clients keep committing in the same partitions and in the same collection.
+/// All slow calls run at once, while other clients keep committing in the same partitions and in the same
+/// collection.
 pub(crate) fn run() -> Res<()> {
     let site = Site::start(&[])?;
     let current =

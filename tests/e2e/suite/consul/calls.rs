@@ -32,7 +32,8 @@ pub(super) struct Call {
     pub(super) body: Vec<u8>,
 }
 
-/// What both servers must agree on: the status, the names of Consul's headers, and the body without the ends of error texts.
+/// What both servers must agree on: the status, the names of Consul's headers, and the body without the ends
+/// of error texts.
 pub(super) fn send(address: &str, Call { method, path, body }: &Call) -> Res<Json> {
     let exchange = || {
         let (mut socket, mut response) = (TcpStream::connect(address)?, Vec::new());

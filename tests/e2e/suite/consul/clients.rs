@@ -49,7 +49,8 @@ impl Setup {
         Ok(Setup { ring, reader, writer, leader, own: (leader + 1) % NODES })
     }
 
-    /// Writes `base` and the YAML block of a page that begins with `first_line`, with its commented settings turned on.
+    /// Writes `base` and the YAML block of a page that begins with `first_line`, with its commented settings
+    /// turned on.
     fn configure(&self, page: &str, first_line: &str, base: &str) -> Res<()> {
         let manual = std::fs::read_to_string(workspace().join(page)).map_err(|e| e.to_string())?;
         let mut blocks = manual.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
@@ -83,7 +84,8 @@ impl Setup {
         )
     }
 
-    /// Instances come and go while the leader is down, and while the client's own node is. `seen` returns the ports in use.
+    /// Instances come and go while the leader is down, and while the client's own node is. `seen` returns the
+    /// ports in use.
     fn run_faults(&mut self, seen: impl Fn() -> Res<BTreeSet<String>>) -> Res<()> {
         let wait_for = |ports: &[u16]| {
             let expected: BTreeSet<String> = ports.iter().map(u16::to_string).collect();

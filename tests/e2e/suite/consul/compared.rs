@@ -111,7 +111,8 @@ fn curl(server: &str, path: &str, args: &[&str]) -> Res<Response> {
     Ok(Response { status, headers: head.lines().map(str::to_lowercase).collect(), body: body.to_owned() })
 }
 
-/// Removes Consul's own node and service, the values of indexes, the order of lists, and the differences between empty objects.
+/// Removes Consul's own node and service, the values of indexes, the order of lists, and the differences
+/// between empty objects.
 fn normalize(json: Json) -> Json {
     match json {
         Json::Array(items) => {

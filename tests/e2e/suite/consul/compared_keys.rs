@@ -1,4 +1,5 @@
-//! The same random calls of `kv`, `session` and `txn` to Consul and to kvnode, with a comparison of all keys after each.
+//! The same random calls of `kv`, `session` and `txn` to Consul and to kvnode, with a comparison of all keys
+//! after each.
 
 use super::calls::{Call, Random, send};
 use super::compared::{CONSUL, start_both};
@@ -174,8 +175,9 @@ impl Server<'_> {
         Ok((format!("{} {} {}", call.method, call.path, String::from_utf8_lossy(&call.body)), response))
     }
 
-    /// For a write in a transaction that changes nothing, Consul 1.7.3 reports a new index that the key does not get. The index of a
-    /// write is therefore compared only if it is the one result, and its key has changed.
+    /// For a write in a transaction that changes nothing, Consul 1.7.3 reports a new index that the key does
+    /// not get. The index of a write is therefore compared only if it is the one result, and its key has
+    /// changed.
     fn hide_indexes_of_idle_writes(&self, response: &mut Json, keys: &Json) {
         let Some(results) = response.pointer_mut("/body/results").and_then(Json::as_array_mut) else {
             return;

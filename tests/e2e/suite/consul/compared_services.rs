@@ -1,4 +1,5 @@
-//! The same random registrations in Consul and in kvnode, with a comparison of the agent and the catalog after each.
+//! The same random registrations in Consul and in kvnode, with a comparison of the agent and the catalog
+//! after each.
 //!
 //! They come from two hosts that run the agents of both, and from a client that calls the servers directly.
 
@@ -181,7 +182,8 @@ fn reset() -> impl Iterator<Item = Call> {
         .chain(NODES.map(|node| put("catalog/deregister", &json!({ "Node": node }))))
 }
 
-/// Adds a line for each value. It leaves out indexes, the order of lists, what is empty, and what describes Consul's own server.
+/// Adds a line for each value. It leaves out indexes, the order of lists, what is empty, and what describes
+/// Consul's own server.
 fn flatten(path: &str, json: &Json, lines: &mut BTreeSet<String>) {
     match json {
         Json::Null => {}
@@ -280,7 +282,8 @@ fn start_host((name, ip): (&str, &str), node: &str) -> Res<(Pair, [Daemon; 2])> 
     Ok((pair, agents))
 }
 
-/// A check of the first host fails, and the second host dies. Both end the same sessions, and show the same health.
+/// A check of the first host fails, and the second host dies. Both end the same sessions, and show the same
+/// health.
 fn compare_failures(hosts: &[Pair], second: [Daemon; 2], seen: &mut BTreeSet<String>) -> Res<()> {
     let web = json!({ "Name": "web", "Check": { "TTL": "1h", "Status": "passing" } });
     let sessions = [

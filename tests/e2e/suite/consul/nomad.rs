@@ -93,7 +93,8 @@ pub(crate) fn job() -> Res<()> {
         "agent/service/register",
         &["-X", "PUT", "-H", "X-Kvnode-Agent: 10.77.0.9", "-d", OF_ANOTHER_HOST],
     )?;
-    // Nomad must leave no control groups behind. This mount, which is private to the test, hides them, and only root needs them.
+    // Nomad must leave no control groups behind. This mount, which is private to the test, hides them, and
+    // only root needs them.
     output(Command::new("mount").args(["-t", "ramfs", "none", "/sys/fs/cgroup"]))?;
     std::fs::create_dir("/run/www").map_err(|e| e.to_string())?;
     write("/run/agent.hcl", &format!("bind_addr = \"{HOST}\"\n{}{AGENT}", site.snippet("consul {")?))?;

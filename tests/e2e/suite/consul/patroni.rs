@@ -24,7 +24,8 @@ impl Pair for [Instance; 2] {
     }
 
     fn wait_standby(&self, site: &Site, server: usize) -> Res<()> {
-        // The role outlasts a restart of the primary, and a standby that has missed the new timeline is not promoted.
+        // The role outlasts a restart of the primary, and a standby that has missed the new timeline is not
+        // promoted.
         until("the standby streams", TIMEOUT, || {
             let state = self[1 - server].sql("SELECT state || ' ' || sync_state FROM pg_stat_replication")?;
             ensure(state == "streaming sync", || state)

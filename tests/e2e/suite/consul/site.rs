@@ -51,7 +51,8 @@ impl Site {
         )
     }
 
-    /// Kills the agent if there is one, and starts one at Consul's default address that is given only the first node.
+    /// Kills the agent if there is one, and starts one at Consul's default address that is given only the
+    /// first node.
     pub(super) fn restart_agent(&mut self) -> Res<()> {
         self.agent = None;
         let flags = ["agent", "--endpoint", &self.ring.endpoint(self.nodes[0]), "--ca-file", CA_FILE];

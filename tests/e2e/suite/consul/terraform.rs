@@ -1,4 +1,5 @@
-//! Unmodified Terraform with its state in the ring. It uses only the built-in provider, so it downloads nothing.
+//! Unmodified Terraform with its state in the ring. It uses only the built-in provider, so it downloads
+//! nothing.
 
 use super::site::{Site, write};
 use crate::dns::TIMEOUT;

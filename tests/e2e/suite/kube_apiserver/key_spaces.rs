@@ -1,5 +1,5 @@
-//! Four control planes on one ring: three bound to key spaces by their certificates, and one that keeps its events and
-//! leases apart through bound listeners.
+//! Four control planes on one ring: three bound to key spaces by their certificates, and one that keeps its
+//! events and leases apart through bound listeners.
 
 use super::server::{self, Api, ApiServer, Read, START_TIMEOUT, TIMEOUT, USER};
 use super::workload::{CONFIG_MAPS, History, Workload};
@@ -124,7 +124,8 @@ pub(crate) fn four_control_planes() -> Res<()> {
     Ok(())
 }
 
-/// Starts the fourth control plane, and checks that its events and leases are in their key spaces and nowhere else.
+/// Starts the fourth control plane, and checks that its events and leases are in their key spaces and nowhere
+/// else.
 fn start_with_overrides(ring: &Ring) -> Res<ControlPlane> {
     let overrides = OVERRIDES.map(|(resource, port, _)| {
         let servers: Vec<String> =

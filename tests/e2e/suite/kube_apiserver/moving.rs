@@ -17,7 +17,8 @@ fn version(object: &Value) -> u64 {
     object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Objects keep their contents and UIDs, resource versions only grow, and a watch from before the move gets a compaction error.
+/// Objects keep their contents and UIDs, resource versions only grow, and a watch from before the move gets a
+/// compaction error.
 pub(crate) fn from_etcd() -> Res<()> {
     let mut ring = secured_ring()?;
     ring.start_missing()?;

@@ -101,8 +101,9 @@ impl ApiServer {
     pub(crate) fn storage_errors(&self, offset: usize) -> Vec<String> {
         const SIGNS: [&str; 5] =
             ["etcdserver:", "rpc error", "watch chan error", "Terminating all watchers", "ListAndWatch"];
-        // The etcd client logs every failed attempt. It retries the first kind at another node, and any caller that
-        // still fails logs its own line. The second kind polls each endpoint, also one whose node is stopped.
+        // The etcd client logs every failed attempt. It retries the first kind at another node, and any
+        // caller that still fails logs its own line. The second kind polls each endpoint, also one whose node
+        // is stopped.
         const HARMLESS: [&str; 2] = ["there is no connection available", "/etcdserverpb.Maintenance/Status"];
         let is_error = |line: &&str| {
             let has_any = |texts: &[&str]| texts.iter().any(|text| line.contains(text));

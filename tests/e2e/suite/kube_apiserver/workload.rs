@@ -1,7 +1,8 @@
 //! A writer that creates and deletes ConfigMaps, and an API watch that must report its writes.
 //!
-//! The writer makes one call at a time and never repeats one, so the order of its acknowledged writes is the order
-//! in which the watch must report them. A failed call may or may not have taken effect, and is left out of the checks.
+//! The writer makes one call at a time and never repeats one, so the order of its acknowledged writes is the
+//! order in which the watch must report them. A failed call may or may not have taken effect, and is left out
+//! of the checks.
 
 use super::server::{Api, Read, TIMEOUT};
 use harness::Res;
@@ -112,8 +113,8 @@ impl Workload {
         })
     }
 
-    /// Stops the writer. Checks that the watch reported its writes in order, once each, and either all of them or
-    /// all up to the point at which the server ended the watch.
+    /// Stops the writer. Checks that the watch reported its writes in order, once each, and either all of
+    /// them or all up to the point at which the server ended the watch.
     pub(crate) fn finish(self, history: &mut History) -> Res<Report> {
         let Workload { mut watch, writer, progress } = self;
         progress.stop.store(true, Ordering::Relaxed);

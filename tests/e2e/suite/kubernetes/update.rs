@@ -1,4 +1,5 @@
-//! An update of the manifest's pods, under the real API server and controllers. The test plays the kubelet, and runs no container.
+//! An update of the manifest's pods, under the real API server and controllers. The test plays the kubelet,
+//! and runs no container.
 
 use crate::kube_apiserver::server::{self, ApiServer, TIMEOUT};
 use harness::daemon::{Daemon, output};
@@ -74,7 +75,8 @@ fn wait_for_pods(count: usize) -> Res<()> {
     until("the pods exist", TIMEOUT, || ensure(pods()?.len() == count, || "some are missing".to_owned()))
 }
 
-/// The manifest does not shrink a ring that was scaled up, and the script waits for a pod that was scaled away.
+/// The manifest does not shrink a ring that was scaled up, and the script waits for a pod that was scaled
+/// away.
 fn check_scaling() -> Res<()> {
     let scale = |count: usize| kubectl(&["scale", "statefulset/kvnode", &format!("--replicas={count}")]);
     scale(PODS + 1)?;
@@ -100,7 +102,8 @@ fn check_scaling() -> Res<()> {
     })
 }
 
-/// With one pod down, neither a new image nor the script stops another. A good image then reaches all pods, one at a time.
+/// With one pod down, neither a new image nor the script stops another. A good image then reaches all pods,
+/// one at a time.
 pub(crate) fn keeps_a_quorum() -> Res<()> {
     let mut ring = Ring::namespaces(1)?.prepare()?;
     ring.secure()?;

@@ -160,7 +160,8 @@ impl<'a> Cluster<'a> {
         ensure(is_whole && status["tolerated_failures"] == 1, || format!("its status is {status}"))
     }
 
-    /// Returns whether the victim leads the etcd key space. etcd needs a leader transfer; kvnode balances leaders itself.
+    /// Returns whether the victim leads the etcd key space. etcd needs a leader transfer; kvnode balances
+    /// leaders itself.
     pub(super) fn give_victim_leadership(&self) -> bool {
         let victim = self.client(self.victim);
         let attempt = async || {

@@ -126,7 +126,8 @@ fn signal(cluster: &Cluster, name: &str) -> Res<()> {
     output(Command::new("kill").args(["-s", name, &cluster.pid(cluster.victim)?])).map(drop)
 }
 
-/// Delays every sync of a process by ten minutes. A frozen file system would leave a process that cannot be killed.
+/// Delays every sync of a process by ten minutes. A frozen file system would leave a process that cannot be
+/// killed.
 fn stall_syncs(pid: &str) -> Res<Daemon> {
     let mut strace = Command::new("strace");
     strace.args(["-qq", "-f", "-p", pid, "-e", "trace=fdatasync,fsync", "-e", "signal=none"]);

@@ -1,4 +1,5 @@
-//! Requests and readiness checks at the healthy members. They are sent at a fixed rate, however long the answers take.
+//! Requests and readiness checks at the healthy members. They are sent at a fixed rate, however long the
+//! answers take.
 
 use super::cluster::{Cluster, Store};
 use harness::Res;
@@ -43,7 +44,8 @@ impl Probes {
         probes
     }
 
-    /// Waits for the outstanding answers. Returns the samples of the requests, and those of the readiness checks.
+    /// Waits for the outstanding answers. Returns the samples of the requests, and those of the readiness
+    /// checks.
     pub(super) fn finish(self, cluster: &Cluster) -> Res<(Vec<Sample>, Vec<Sample>)> {
         self.stop.cancel();
         let join = |tasks: Vec<JoinHandle<Vec<Sample>>>| -> Res<Vec<Sample>> {
@@ -75,8 +77,8 @@ where
     samples.join_all().await
 }
 
-/// Writes a key through etcd's API, and reads it back. kvnode has that key space in one partition, so it also gets a
-/// plain key, which may be in any.
+/// Writes a key through etcd's API, and reads it back. kvnode has that key space in one partition, so it also
+/// gets a plain key, which may be in any.
 async fn request(client: Direct, store: Store, key: String) -> Res<()> {
     client.etcd_put(&key, key.as_bytes(), 0).await?;
     let found = client.etcd_get(&key).await?;

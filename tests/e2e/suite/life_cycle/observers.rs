@@ -198,7 +198,8 @@ impl Observer {
         Ok(())
     }
 
-    /// Makes one blocking query after the other. Each waits for longer than a check does, so only a change ends it in time.
+    /// Makes one blocking query after the other. Each waits for longer than a check does, so only a change
+    /// ends it in time.
     fn query_consul(&self, token: &str) -> Res<()> {
         // Starting curl for a node that is down would waste CPU time.
         TcpStream::connect((self.ip, CLIENT_PORT)).map_err(text)?;

@@ -26,7 +26,8 @@ pub(super) const COUNTER: &str = "erlang/counter";
 const LEASED_KEY: &str = "leased";
 const ABANDONED_KEY: &str = "abandoned";
 const ACCOUNTS: i64 = 8;
-/// Longer than the time for which all nodes are down. The client gives a lease up if it cannot renew it within its TTL.
+/// Longer than the time for which all nodes are down. The client gives a lease up if it cannot renew it
+/// within its TTL.
 const LEASE_TTL: Duration = Duration::from_secs(15);
 const ABANDONED_TTL: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(40);
@@ -78,7 +79,8 @@ pub(super) struct Abandoned {
 }
 
 impl Writers {
-    /// Starts as soon as the ring takes a write. The writers have the addresses of all `nodes`, also of future ones.
+    /// Starts as soon as the ring takes a write. The writers have the addresses of all `nodes`, also of
+    /// future ones.
     pub(super) fn start(ring: &Ring, nodes: usize, runtime: &Runtime) -> Res<Writers> {
         let begin = async || {
             let kv = ring.client(0..nodes).connect().await?;
@@ -269,7 +271,8 @@ async fn append(kv: Client, ledger: Shared, first: i64) {
     }
 }
 
-/// Uses one node until a call fails there, and then the next. Erlang's protocol cannot announce that a node stops.
+/// Uses one node until a call fails there, and then the next. Erlang's protocol cannot announce that a node
+/// stops.
 fn increment(addresses: &[Ipv4Addr], ledger: &Shared, stop: &CancellationToken) {
     let ok = Writer::default().tuple(1).atom("ok").0.clone();
     for ip in addresses.iter().cycle().take_while(|_| !stop.is_cancelled()) {

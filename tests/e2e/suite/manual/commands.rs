@@ -1,6 +1,7 @@
 //! Checks the `kvnode` commands and flags in the guides against the program's help, without running them.
 //!
-//! This also covers inline code and the blocks that are not run. A deprecated alias is not in the help, so it fails.
+//! This also covers inline code and the blocks that are not run. A deprecated alias is not in the help, so it
+//! fails.
 
 use super::page::{Page, Part};
 use super::report;

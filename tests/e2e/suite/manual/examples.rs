@@ -9,7 +9,8 @@
 //! | a block of one of [`OTHER_LANGUAGES`] | Nothing |
 //! | any other block or comment | Fails, so that nothing is skipped by accident |
 //!
-//! No test sets a flag or a variable of kvnode that the page does not name, except for the addresses of the nodes that it starts.
+//! No test sets a flag or a variable of kvnode that the page does not name, except for the addresses of the
+//! nodes that it starts.
 //!
 //! In a shown output, `...` stands for any lines, or at the end of a line for its rest. A command must fail
 //! exactly if that output has an error or a finding.

@@ -102,7 +102,8 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // Waiting closes the shell's input, at whose end it exits. The logs stay, without data directories and packages.
+        // Waiting closes the shell's input, at whose end it exits. The logs stay, without data directories
+        // and packages.
         let _ = self.process.wait();
         let _ = fs::remove_dir_all(self.folder.join("home"));
     }

@@ -1,5 +1,5 @@
-//! Durable nodes in containers with the memory limit of the Kubernetes deployment, while the sizes of values change, nodes come and go,
-//! and clients read large documents as JSON.
+//! Durable nodes in containers with the memory limit of the Kubernetes deployment, while the sizes of values
+//! change, nodes come and go, and clients read large documents as JSON.
 //!
 //! It runs one round, or as many as begin within `WIRE_TEST_MEMORY_MINUTES`.
 

@@ -7,7 +7,8 @@ use harness::poll::ensure;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// The operations that are sent at once, in so many batches. A durable node needs about the same number of syncs for all of them as for one.
+/// The operations that are sent at once, in so many batches. A durable node needs about the same number of
+/// syncs for all of them as for one.
 const BURST_BYTES: usize = 8 << 20;
 const BURST_KEYS_MAX: usize = 8000;
 const BATCHES: usize = 16;
@@ -58,7 +59,8 @@ impl Filler {
         self.stored.iter().map(|entry| entry.value_bytes).sum()
     }
 
-    /// Repeats an operation for each entry until it succeeds, or the ring is full. Returns the entries with their answers.
+    /// Repeats an operation for each entry until it succeeds, or the ring is full. Returns the entries with
+    /// their answers.
     fn run(&self, entries: &[Entry], operation: fn(Entry) -> Operation) -> Res<Vec<(Entry, Answer)>> {
         let (mut left, mut done, began) = (entries.to_vec(), Vec::new(), Instant::now());
         loop {

@@ -27,7 +27,8 @@ pub(crate) fn number(entry: &Option<Entry>) -> i64 {
     i64::try_from(&number).unwrap_or(0)
 }
 
-/// The two accounts of the transfer with this receipt, and what it adds to each. Amounts differ, so that errors rarely cancel out.
+/// The two accounts of the transfer with this receipt, and what it adds to each. Amounts differ, so that
+/// errors rarely cancel out.
 pub(crate) fn postings(receipt: &str) -> [(String, i64); 2] {
     let [from, distance, amount, ..] =
         BuildHasherDefault::<DefaultHasher>::default().hash_one(receipt).to_le_bytes();

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. The accounts of a snapshot have the right total, although several calls read them.
-//! 2. A snapshot has as many of a client's receipts as its counter says, and at least those that were acknowledged before it was requested.
+//! 2. A snapshot has as many of a client's receipts as its counter says, and at least those that were
+//!    acknowledged before it was requested.
 
 use super::accounts;
 use super::ledger::Ledger;

@@ -1,8 +1,10 @@
-//! Clients that run transactions over gRPC. Each transaction transfers between two accounts, writes a receipt and increments its client's counter.
+//! Clients that run transactions over gRPC. Each transaction transfers between two accounts, writes a receipt
+//! and increments its client's counter.
 //!
 //! Invariants:
 //! 1. An acknowledged transaction has its receipt, and one that was reported as not applied has none.
-//! 2. A counter equals the number of its client's receipts, so each transaction took effect once and as a whole, or not at all.
+//! 2. A counter equals the number of its client's receipts, so each transaction took effect once and as a
+//!    whole, or not at all.
 
 use super::accounts;
 use crate::deployment::SETTLES_WITHIN;

@@ -53,7 +53,8 @@ struct LimitedConnection {
 }
 
 impl LimitedConnection {
-    /// Fills the buffer, and returns the bytes that it took. A connection with nothing in it always gets a turn.
+    /// Fills the buffer, and returns the bytes that it took. A connection with nothing in it always gets a
+    /// turn.
     fn write(&mut self, now: Time, mut bottleneck: Option<&mut Bottleneck>) -> usize {
         let mut written_bytes = 0;
         while self.buffer.is_empty()
@@ -119,7 +120,8 @@ impl<M: Machine> Cluster<M> {
         self.bandwidth.backlog_peak_bytes
     }
 
-    /// Queues a message if its link has a rate, or has had one and is expected to report. Otherwise returns it.
+    /// Queues a message if its link has a rate, or has had one and is expected to report. Otherwise returns
+    /// it.
     pub(super) fn queue_for_link(&mut self, from: NodeRef, to: NodeRef, message: Message) -> Option<Message> {
         let Bandwidth { bottlenecks, connections, .. } = &mut self.bandwidth;
         if !connections.contains_key(&(from, to))

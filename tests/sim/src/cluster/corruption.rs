@@ -33,7 +33,8 @@ fn flip(records: &mut Records, text: &[u8]) -> bool {
 }
 
 impl Cluster<DhtNode> {
-    /// Flips a bit in each key or value on a node that contains this text. Returns the partitions that it has hit.
+    /// Flips a bit in each key or value on a node that contains this text. Returns the partitions that it has
+    /// hit.
     pub fn corrupt(&mut self, node: NodeId, text: &str) -> Vec<PartitionId> {
         let Some(process) = self.processes.get_mut(&node) else { return Vec::new() };
         let mut hit = Vec::new();
@@ -46,7 +47,8 @@ impl Cluster<DhtNode> {
 }
 
 impl<M: Machine> Cluster<M> {
-    /// Checks that the corrupted replicas have the state of the others again. Any further alarm is a violation.
+    /// Checks that the corrupted replicas have the state of the others again. Any further alarm is a
+    /// violation.
     pub fn check_repaired(&mut self) -> Result<(), Violation> {
         self.invariants.corrupted.clear();
         self.invariants.tainted.clear();

@@ -1,8 +1,8 @@
 //! CPU time: a process is busy for as long as the bytes that it has processed take.
 //!
 //! Invariants:
-//! 1. As in the server's event loop, the timers run after the work. The inputs that have arrived meanwhile follow as
-//!    one batch, with one flush.
+//! 1. As in the server's event loop, the timers run after the work. The inputs that have arrived meanwhile
+//!    follow as one batch, with one flush.
 
 use super::{Cluster, Queued};
 use crate::invariants::Violation;
@@ -11,7 +11,8 @@ use crate::process::Input;
 use ring::NodeId;
 
 impl<M: Machine> Cluster<M> {
-    /// Checks the memory of a node that has handled its inputs, and makes it busy for the time that they took.
+    /// Checks the memory of a node that has handled its inputs, and makes it busy for the time that they
+    /// took.
     pub(super) fn begin_work(&mut self, node: NodeId) -> Result<(), Violation> {
         let Some(resources) = &mut self.resources else { return Ok(()) };
         let Some(p) = self.processes.get_mut(&node).filter(|p| p.backlog.is_none()) else { return Ok(()) };

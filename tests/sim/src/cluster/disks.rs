@@ -32,8 +32,8 @@ impl<M: Machine> Cluster<M> {
         self.volumes.iter().map(|(id, volume)| (*id, volume))
     }
 
-    /// Starts a durable process at `host` from a volume. Any process at that host or on that volume is killed.
-    /// The inner error says why the process exited instead.
+    /// Starts a durable process at `host` from a volume. Any process at that host or on that volume is
+    /// killed. The inner error says why the process exited instead.
     pub fn start_durable(
         &mut self,
         host: u16,
@@ -189,8 +189,8 @@ impl<M: Machine> Cluster<M> {
         self.stall_disk(id, false);
     }
 
-    /// Deletes the files of a volume's process. Its syncs would still succeed, so the server stops writing and tells
-    /// the node.
+    /// Deletes the files of a volume's process. Its syncs would still succeed, so the server stops writing
+    /// and tells the node.
     pub fn lose_files(&mut self, id: VolumeId) {
         self.transcript.line(self.now, format_args!("the files of volume {id} are deleted"));
         let Some(p) = self.user_of(id).and_then(|node| self.processes.get_mut(&node)) else { return };

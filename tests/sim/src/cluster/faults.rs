@@ -29,7 +29,8 @@ impl<M: Machine> Cluster<M> {
         self.end_process(node, Exit::Killed);
     }
 
-    /// Starts a process in place of one that has crashed, with the addresses of `others` as its join addresses.
+    /// Starts a process in place of one that has crashed, with the addresses of `others` as its join
+    /// addresses.
     pub fn restart(
         &mut self,
         addr: SocketAddr,
@@ -116,7 +117,8 @@ impl<M: Machine> Cluster<M> {
         true
     }
 
-    /// Drops the messages that would arrive later than `after` from now, which are the replays of earlier faults.
+    /// Drops the messages that would arrive later than `after` from now, which are the replays of earlier
+    /// faults.
     pub fn drop_late_messages(&mut self, after: Duration) {
         let is_message = |q: &Queued| matches!(q, Queued::Input { input: Input::Message { .. }, .. });
         self.queue.drop_after(self.network.drained_at().max(self.now + after), is_message);

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A hold applies when a message would arrive, so it also catches those that were sent before it began.
-//! 2. A held message is not lost. Other kinds of messages may overtake it, as they do in a connection's send queue.
+//! 2. A held message is not lost. Other kinds of messages may overtake it, as they do in a connection's send
+//!    queue.
 
 use super::{Cluster, Queued};
 use crate::invariants::Violation;
@@ -24,7 +25,8 @@ use store::Action;
 pub enum Held {
     /// Every message.
     All,
-    /// Those of one kind: the one that is the n-th to occur on the links. A rare kind is then as likely as a frequent one.
+    /// Those of one kind: the one that is the n-th to occur on the links. A rare kind is then as likely as a
+    /// frequent one.
     NthKind(usize),
     /// Those for which this function returns true.
     Matching(fn(&Message) -> bool),

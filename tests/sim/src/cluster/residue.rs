@@ -32,8 +32,8 @@ impl<M: Machine> Cluster<M> {
         out
     }
 
-    /// Describes something that a healed durable ring should not have: a session of an ended process, a replica
-    /// on a node without a disk, or a WAL that is too long for its data.
+    /// Describes something that a healed durable ring should not have: a session of an ended process, a
+    /// replica on a node without a disk, or a WAL that is too long for its data.
     pub fn durable_leak(&self) -> Option<String> {
         let durable = self.processes.values().filter(|p| p.me.id.is_durable()).count();
         let has_enough = durable >= self.copies();

@@ -1,7 +1,8 @@
 //! Checks that a lock has one holder at a time, from what the clients have sent and were told.
 //!
 //! Invariants, for two holders of a key in the order of their revisions:
-//! 1. The second gets the lock only after the first has begun to release it, or after the first's session and lock delay can have ended.
+//! 1. The second gets the lock only after the first has begun to release it, or after the first's session and
+//!    lock delay can have ended.
 //! 2. No write that checks the first's session is applied after the second has got the lock.
 //!
 //! Also, a destroyed session holds no key, and with the behaviour `delete` its key is gone.

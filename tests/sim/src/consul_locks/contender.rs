@@ -1,4 +1,5 @@
-//! A client of Consul's locks: it creates a session, takes a lock, writes under it, and releases, destroys or abandons it.
+//! A client of Consul's locks: it creates a session, takes a lock, writes under it, and releases, destroys or
+//! abandons it.
 
 use super::checker::{Hold, LockHistory};
 use super::port::{CallFailed, Port};
@@ -77,7 +78,8 @@ impl Contender {
         Ok(())
     }
 
-    /// Renews the session and writes as Vault does, whatever the answers are. At times it stalls for longer than the session lasts.
+    /// Renews the session and writes as Vault does, whatever the answers are. At times it stalls for longer
+    /// than the session lasts.
     async fn work(&mut self, session: &Session, key: &Key) {
         for _ in 0..self.draw.below(4) {
             let began = self.port.now.get();
@@ -114,7 +116,8 @@ impl Contender {
         Ok(())
     }
 
-    /// Makes one attempt of operations whose last one writes, and returns their revision if they were applied.
+    /// Makes one attempt of operations whose last one writes, and returns their revision if they were
+    /// applied.
     async fn transact(&self, operations: &[Operation]) -> Result<Option<u64>, CallFailed> {
         let page = self.port.read(layout::tree_span(&Key::new(b"")), 0).await?;
         let (mut draft, mut stored) = (Draft::default(), Records::group(page.items));

@@ -1,5 +1,5 @@
-//! The data of each partition after each log entry at which a replica was seen. It is read from the records, and not from their
-//! history, so it is independent of the events that it checks.
+//! The data of each partition after each log entry at which a replica was seen. It is read from the records,
+//! and not from their history, so it is independent of the events that it checks.
 
 use dht::partition::Partition;
 use paxos::Index;

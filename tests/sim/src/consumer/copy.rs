@@ -9,7 +9,8 @@ use std::ops::Range;
 use store::Key;
 use store::history::{Cause, Scope};
 
-/// The entry after which a position says that a copy has this name. It has none while the name is unlisted or in between two states.
+/// The entry after which a position says that a copy has this name. It has none while the name is unlisted or
+/// in between two states.
 fn claimed_index(position: &WatchPosition, partition: PartitionId, name: &Key) -> Option<Index> {
     let index = Some(position.indexes[partition.index()]).filter(|index| *index != CURSOR_UNLISTED)?;
     let Some(progress) = position.progress.get(&partition) else { return Some(index) };

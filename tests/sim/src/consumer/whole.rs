@@ -1,5 +1,5 @@
-//! A consumer of whole transactions. It runs the node's assembler, and resumes from its position now and then.
-//! Until the ring is upgraded, it is an ordinary consumer, whose position it then continues.
+//! A consumer of whole transactions. It runs the node's assembler, and resumes from its position now and
+//! then. Until the ring is upgraded, it is an ordinary consumer, whose position it then continues.
 //!
 //! Its events pass the checks of any consumer. A copy that is marked as consistent passes these too:
 //! 1. No later event belongs to a transaction of which it has an event.
@@ -45,7 +45,8 @@ struct Assembling {
     assembler: Assembler,
     /// The ends of the logs that were read so far.
     ends: Vec<Index>,
-    /// The events that were delivered ahead of the position. The other checks get them when it has passed them.
+    /// The events that were delivered ahead of the position. The other checks get them when it has passed
+    /// them.
     ahead: Vec<(PartitionId, WatchEvent)>,
     /// The entry of each key's last event.
     last_entries: BTreeMap<Key, Index>,
@@ -197,7 +198,8 @@ impl Consumer {
         }
     }
 
-    /// Checks the marked copies. `txns` are the transactions of the clients, unless the ring's data was replaced.
+    /// Checks the marked copies. `txns` are the transactions of the clients, unless the ring's data was
+    /// replaced.
     pub(crate) fn check_marks(&self, txns: &[RecordedTx]) -> Result<(), String> {
         let Some(whole) = &self.whole else { return Ok(()) };
         if let Some(problem) = &whole.problem {
@@ -230,7 +232,8 @@ impl Consumer {
     }
 }
 
-/// Whether a copy has had this version of a key. That is unknown if the key may have been deleted before the copy began.
+/// Whether a copy has had this version of a key. That is unknown if the key may have been deleted before the
+/// copy began.
 fn has_version(copy: &Versions, key: &Key, version: Index) -> Option<bool> {
     match copy.get(key) {
         Some(last) => Some(*last >= version),

@@ -1,7 +1,8 @@
 //! Clients that change plain keys, collections, leases, TTLs and quotas in every way, and pause now and then.
 //!
-//! They never repeat a request, and most of their writes are not checked by themselves. The exceptions show that a link is one instant:
-//! a transaction gives all keys of a *group* the same value or deletes them, and a *counter* is never deleted.
+//! They never repeat a request, and most of their writes are not checked by themselves. The exceptions show
+//! that a link is one instant: a transaction gives all keys of a *group* the same value or deletes them, and
+//! a *counter* is never deleted.
 
 use super::state::ChainState;
 use crate::rng::SimRng;
@@ -72,7 +73,8 @@ impl Writers {
         Writers { draw, written: 0, awaited, prepared, revisions, acknowledged, quiet_until: Time(0) }
     }
 
-    /// How long all clients have yet to pause. After a pause, single changes are often all that a probe can find.
+    /// How long all clients have yet to pause. After a pause, single changes are often all that a probe can
+    /// find.
     pub(crate) fn quiet_time(&mut self, now: Time) -> Duration {
         if now >= self.quiet_until && self.draw.chance(15) {
             self.quiet_until = now + self.draw.millis(500, 3000);

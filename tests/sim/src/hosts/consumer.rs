@@ -14,8 +14,9 @@ use store::history::{Rule, Rules, Scope};
 const REQUESTS: usize = 8;
 
 impl<M: Machine> Hosts<M> {
-    /// Runs a script while all plain keys have a history, and lets a consumer at host 1 catch up afterwards. Returns what the
-    /// consumer has met, or which of its checks has failed. The ring consists of `hosts`, and has the settings `config`.
+    /// Runs a script while all plain keys have a history, and lets a consumer at host 1 catch up afterwards.
+    /// Returns what the consumer has met, or which of its checks has failed. The ring consists of `hosts`,
+    /// and has the settings `config`.
     pub fn with_consumer(
         &mut self,
         hosts: &[u16],

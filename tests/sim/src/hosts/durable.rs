@@ -1,7 +1,7 @@
 //! Script verbs for durable nodes, their disks, and nodes of other kinds.
 //!
-//! A volume has the number of the host that first used it. Disk faults name the volume, which keeps its number
-//! when it moves to another host.
+//! A volume has the number of the host that first used it. Disk faults name the volume, which keeps its
+//! number when it moves to another host.
 
 use super::{Hosts, PARTITIONS};
 use crate::machine::Machine;
@@ -46,8 +46,8 @@ impl Hosts {
 }
 
 impl<M: Machine> Hosts<M> {
-    /// Starts durable hosts 1 to `count`, each naming all of them, and waits until the ring is fully replicated
-    /// and its disks are idle.
+    /// Starts durable hosts 1 to `count`, each naming all of them, and waits until the ring is fully
+    /// replicated and its disks are idle.
     pub fn formed_durable(mut self, count: u16) -> Hosts<M> {
         let all: Vec<u16> = (1..=count).collect();
         for host in &all {

@@ -38,7 +38,8 @@ impl<M: Machine> Hosts<M> {
         self.cluster.network().mute_kind(links(from, to), &format!("message {kind}"))
     }
 
-    /// Keeps back the matching messages from the hosts in `from` to those in `to`, until [`Cluster::release`](crate::cluster::Cluster::release).
+    /// Keeps back the matching messages from the hosts in `from` to those in `to`, until
+    /// [`Cluster::release`](crate::cluster::Cluster::release).
     pub fn hold(&mut self, from: &[u16], to: &[u16], is_held: fn(&Message) -> bool) -> HoldId {
         self.cluster.hold(links(from, to), Held::Matching(is_held))
     }

@@ -1,4 +1,5 @@
-//! Checks what a tenant and its operator have observed. A *reset* is a restore or a deletion of the collection.
+//! Checks what a tenant and its operator have observed. A *reset* is a restore or a deletion of the
+//! collection.
 //!
 //! Checks:
 //! 1. A read has all keys of one restore or none, and no key from before the last reset.

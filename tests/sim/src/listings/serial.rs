@@ -132,8 +132,8 @@ impl<'a> Search<'a> {
         Search { history, is_lazy: history.iter().map(is_lazy).collect() }
     }
 
-    /// The entries that may come next, because nothing that is left had ended before they began. `None` if all that have
-    /// completed are applied.
+    /// The entries that may come next, because nothing that is left had ended before they began. `None` if
+    /// all that have completed are applied.
     fn candidates(&self, prefix: &Prefix) -> Option<Vec<usize>> {
         let left = || (0..self.history.len()).filter(|position| !prefix.is_applied[*position]);
         let first_end = left().filter_map(|position| self.history[position].completed).min()?;

@@ -2,8 +2,8 @@
 //!
 //! Checks:
 //! 1. A lease that its client keeps renewing never ends, not even after a time without a quorum.
-//! 2. A lease that is not renewed has ended after [`LATE_FACTOR`] times its TTL. Each new leader may restart the
-//!    TTL, so this bounds how often a sick node can move the leadership.
+//! 2. A lease that is not renewed has ended after [`LATE_FACTOR`] times its TTL. Each new leader may restart
+//!    the TTL, so this bounds how often a sick node can move the leadership.
 
 use core::time::Duration;
 use messages::collections::{Query, QueryData};

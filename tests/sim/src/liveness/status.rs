@@ -15,7 +15,8 @@ use messages::api::{NodeStatus, Phase};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::BTreeMap;
 
-/// In a larger ring, two members need not monitor each other, and so may never notice that their link is broken.
+/// In a larger ring, two members need not monitor each other, and so may never notice that their link is
+/// broken.
 const ALL_MONITORED_MAX: usize = 8;
 
 /// The part of the server's readiness that comes from the core, for a node that has finished starting.

@@ -1,5 +1,5 @@
-//! Mutations of a durable leader's announcements: they leave before the sync, or reads do not wait for them. Also
-//! that of reads which do not wait for a release.
+//! Mutations of a durable leader's announcements: they leave before the sync, or reads do not wait for them.
+//! Also that of reads which do not wait for a release.
 
 use super::{MutantNode, Rule};
 use messages::message::{AttemptResult, PartitionOp};
@@ -12,7 +12,8 @@ use store::{Key, Value};
 /// The version and value of a key.
 type KeyState = (Index, Option<Value>);
 
-/// What pending reads found when they arrived. It replaces their results, so they still get their leadership check.
+/// What pending reads found when they arrived. It replaces their results, so they still get their leadership
+/// check.
 #[derive(Debug, Default)]
 pub(super) struct EarlyReads {
     of_clients: BTreeMap<RequestId, KeyState>,
@@ -41,7 +42,8 @@ impl EarlyReads {
 }
 
 impl MutantNode {
-    /// The state of an unlocked key, if this node has announced an undecided write of it, or is releasing its partition.
+    /// The state of an unlocked key, if this node has announced an undecided write of it, or is releasing its
+    /// partition.
     fn read_early(&self, key: &Key) -> Option<KeyState> {
         if self.rule == Rule::ReleaseEndsReads {
             let mut sealed =

@@ -1,4 +1,5 @@
-//! The mutations of watches that span partitions. Each alters what a leader reads from its history or its change log.
+//! The mutations of watches that span partitions. Each alters what a leader reads from its history or its
+//! change log.
 
 use super::{MutantNode, Rule};
 use messages::Message;

@@ -1,4 +1,5 @@
-//! Mutations of the shared logs: of the steps by which a partition joins and leaves one, and of catching up with one.
+//! Mutations of the shared logs: of the steps by which a partition joins and leaves one, and of catching up
+//! with one.
 
 use super::{MutantNode, Rule};
 use messages::Message;

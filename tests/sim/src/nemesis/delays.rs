@@ -1,8 +1,9 @@
 //! Faults that lose nothing, but make messages and answers late: holds, and staggered pauses.
 //!
-//! In a *staggered pause*, a leader first lags: some of its messages are held, so that requests wait there. It is then paused for long
-//! enough to be deposed, and its links heal one by one around the time at which it resumes, often with the messages of Paxos last. It may therefore get the answer to an
-//! old question before it learns of its successor.
+//! In a *staggered pause*, a leader first lags: some of its messages are held, so that requests wait there.
+//! It is then paused for long enough to be deposed, and its links heal one by one around the time at which it
+//! resumes, often with the messages of Paxos last. It may therefore get the answer to an old question before
+//! it learns of its successor.
 
 use super::{ActiveFault, Nemesis};
 use crate::cluster::{Cluster, Held, HoldId};
@@ -17,7 +18,8 @@ use std::net::SocketAddr;
 
 /// About as many kinds of messages occur between busy nodes within seconds.
 const KINDS_MAX: usize = 20;
-/// The links of a paused node heal within this time of each other, which is about the time in which it would suspect its peers.
+/// The links of a paused node heal within this time of each other, which is about the time in which it would
+/// suspect its peers.
 const HEALING_MS_MAX: u64 = 500;
 
 type Links = BTreeSet<(SocketAddr, SocketAddr)>;
@@ -52,14 +54,16 @@ impl Nemesis {
         self.begin(cluster, ActiveFault::Hold(id), duration);
     }
 
-    /// Begins a staggered pause. Under transactions it waits for a commit, unless the previous one still does.
+    /// Begins a staggered pause. Under transactions it waits for a commit, unless the previous one still
+    /// does.
     pub(super) fn stagger_pause<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
         if !self.has_transactions || core::mem::replace(&mut self.awaits_commit, true) {
             self.lag(cluster, |p| p.log.is_leader());
         }
     }
 
-    /// Called when a client has learnt that its commit of several keys has succeeded, which the participants have yet to learn.
+    /// Called when a client has learnt that its commit of several keys has succeeded, which the participants
+    /// have yet to learn.
     pub fn on_commit<M: Machine>(&mut self, cluster: &mut Cluster<M>) {
         if self.awaits_commit {
             self.lag(cluster, |p| {

@@ -15,7 +15,8 @@ use storage::memory_disk::Loss;
 
 /// How many nodes a run may have beyond its initial ones.
 const JOINS_MAX: usize = 4;
-/// Peers cannot recognise a younger copy of a directory (`docs/design/durability.md`, "Greetings"), so none is restored.
+/// Peers cannot recognise a younger copy of a directory (`docs/design/durability.md`, "Greetings"), so none
+/// is restored.
 const COPY_AGE_MIN: Duration = Duration::from_secs(2);
 
 impl Operator {
@@ -193,7 +194,8 @@ impl Operator {
         if self.is_repairing || self.is_upgrading() || !self.is_healthy(cluster) {
             return;
         }
-        // Both members of a ring of two have every acknowledged write, so one can be removed, and the other salvaged.
+        // Both members of a ring of two have every acknowledged write, so one can be removed, and the other
+        // salvaged.
         let is_pair =
             self.slots.len() == 2 && self.running(cluster).len() == 2 && self.settings.losses_max() > 0;
         let is_total = matches!(fault, DurableFault::Remove | DurableFault::Wipe);

@@ -1,5 +1,5 @@
-//! The rolling upgrade: the previous release, this release, `kvnode upgrade finish`, and then disks for the nodes
-//! that have none.
+//! The rolling upgrade: the previous release, this release, `kvnode upgrade finish`, and then disks for the
+//! nodes that have none.
 //!
 //! Invariants:
 //! 1. Each step waits until the ring has recovered from the one before.
@@ -148,8 +148,8 @@ impl Operator {
         self.draw.pick(&ids)
     }
 
-    /// Makes a node run another release. A durable one restarts from its volume, and any other is replaced by one
-    /// of `kind`.
+    /// Makes a node run another release. A durable one restarts from its volume, and any other is replaced by
+    /// one of `kind`.
     fn reinstall<M: Machine>(
         &mut self,
         cluster: &mut Cluster<M>,
@@ -170,7 +170,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Replaces a node by one of this kind, or by a durable one. A lone node's replacement has to start first.
+    /// Replaces a node by one of this kind, or by a durable one. A lone node's replacement has to start
+    /// first.
     fn replace<M: Machine>(
         &mut self,
         cluster: &mut Cluster<M>,

@@ -11,7 +11,8 @@ use store::collection::{KeyRange, Op, Put, Txn};
 use store::patch::Patch;
 use store::{Change, CollectionEdit, Condition, Data, Key, LeaseId, Value};
 
-/// The length of the keys that expire together. Real keys are shorter in relation, and then it takes more of them.
+/// The length of the keys that expire together. Real keys are shorter in relation, and then it takes more of
+/// them.
 pub const LONG_KEY_BYTES: usize = 2000;
 /// The TTL of those keys.
 pub const TTL: Duration = Duration::from_secs(8);
@@ -29,7 +30,8 @@ pub enum BurstKind {
     Patches,
     /// Small additions to a long list.
     ListEdits,
-    /// Patches of a large document, each followed by a conditional put that is refused with the whole document.
+    /// Patches of a large document, each followed by a conditional put that is refused with the whole
+    /// document.
     Refusals,
     /// Long keys with the same TTL.
     Expiries,

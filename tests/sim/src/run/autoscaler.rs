@@ -1,7 +1,8 @@
-//! The scenario `autoscaler`: a platform starts nodes, and stops them with SIGTERM and a later SIGKILL. Faults continue
-//! meanwhile, and an operator changes the number of copies and the placement rule.
+//! The scenario `autoscaler`: a platform starts nodes, and stops them with SIGTERM and a later SIGKILL.
+//! Faults continue meanwhile, and an operator changes the number of copies and the placement rule.
 //!
-//! This module plans the steps. `agenda` carries one out, `exits` judges each exit, and `values` has the ring's data.
+//! This module plans the steps. `agenda` carries one out, `exits` judges each exit, and `values` has the
+//! ring's data.
 //!
 //! Checks:
 //! 1. Every exit passes the checks of `exits`.
@@ -188,7 +189,8 @@ impl<M: Machine> Run<M> {
         self.check_quorums(a, began)
     }
 
-    /// Plans the start of nodes, of which some get the volumes of earlier ones. The next step does not wait for them.
+    /// Plans the start of nodes, of which some get the volumes of earlier ones. The next step does not wait
+    /// for them.
     fn plan_starts(&mut self, a: &mut Autoscaler, count: usize) {
         let (mut at, pause_ms_max) = (self.cluster.now(), a.draw.pick(&[0, 100, 700]).unwrap_or(0));
         for _ in 0..count {
@@ -213,7 +215,8 @@ impl<M: Machine> Run<M> {
         }
     }
 
-    /// Plans the stop of up to `count` of these nodes. Sometimes a node that is to stay is evicted too, and comes back.
+    /// Plans the stop of up to `count` of these nodes. Sometimes a node that is to stay is evicted too, and
+    /// comes back.
     fn plan_stops(&mut self, a: &mut Autoscaler, mut among: Vec<NodeRef>, count: usize, is_hasty: bool) {
         let full_grace = self.settings.config.stop_timeout + EXIT_TIME;
         let grace = if is_hasty { a.draw.millis(0, 4000) } else { full_grace };
@@ -224,7 +227,8 @@ impl<M: Machine> Run<M> {
         let mut staying: Vec<NodeRef> = joined.map(|p| p.me).collect();
         for _ in 0..count.min(among.len()) {
             let node = among.swap_remove(a.draw.index(among.len()));
-            // The manual asks for as many members as copies, and a node that is still joining is not a member.
+            // The manual asks for as many members as copies, and a node that is still joining is not a
+            // member.
             if staying.contains(&node) && staying.len() <= self.size_min() {
                 continue;
             }
@@ -250,7 +254,8 @@ impl<M: Machine> Run<M> {
         }
     }
 
-    /// Ends a step. Only if it may have cost a quorum do the faults pause, to find out whether the run can go on.
+    /// Ends a step. Only if it may have cost a quorum do the faults pause, to find out whether the run can go
+    /// on.
     fn check_quorums(&mut self, a: &mut Autoscaler, began: Time) -> Result<Survival, Violation> {
         let excused = core::mem::take(&mut a.excused);
         if self.partitions_without_majority().is_empty() {
@@ -279,7 +284,8 @@ impl<M: Machine> Run<M> {
         Ok(Survival::Intact)
     }
 
-    /// Starts the durable nodes again that have stopped since `began`, or that a partition still has as members.
+    /// Starts the durable nodes again that have stopped since `began`, or that a partition still has as
+    /// members.
     fn start_missed_nodes(&mut self, a: &mut Autoscaler, began: Time) -> Result<(), Violation> {
         let memberships = self.cluster.memberships();
         let is_missed =
@@ -289,7 +295,8 @@ impl<M: Machine> Run<M> {
         missed.iter().try_for_each(|old| self.start_host(a, old.host, old.volume, &seeds))
     }
 
-    /// Demand returns. A ring that lacks room gets one node after another, which may be smaller than those that have gone.
+    /// Demand returns. A ring that lacks room gets one node after another, which may be smaller than those
+    /// that have gone.
     fn grow_until_healthy(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
         self.plan_starts(a, self.size_min().saturating_sub(self.size()));
         self.carry_out_agenda(a)?;

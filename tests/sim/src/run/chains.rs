@@ -1,4 +1,5 @@
-//! Runs the clients of the scenario `deltas`. The first of them follow the ring with chains, and the others write.
+//! Runs the clients of the scenario `deltas`. The first of them follow the ring with chains, and the others
+//! write.
 
 use super::{HEAL_TIME, Run};
 use crate::cluster::SimTimer;

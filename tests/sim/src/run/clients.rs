@@ -165,7 +165,8 @@ impl<M: Machine> Run<M> {
             self.issue_tx(open, request, node)?;
         }
         for (open, request) in core::mem::take(&mut self.next_calls) {
-            // Delay a slow commit, and the retry of an in-doubt one, so that other transactions can run in between.
+            // Delay a slow commit, and the retry of an in-doubt one, so that other transactions can run in
+            // between.
             if (open.is_in_doubt() || open.is_slow()) && self.is_loading && self.workload.draw().chance(995) {
                 self.next_calls.push((open, request));
                 continue;
@@ -200,7 +201,8 @@ impl<M: Machine> Run<M> {
         }
     }
 
-    /// Reads the keys of an acknowledged commit where they are most likely to be outdated: at the nodes that lag.
+    /// Reads the keys of an acknowledged commit where they are most likely to be outdated: at the nodes that
+    /// lag.
     fn read_back(&mut self, committed: &PendingTx) {
         if committed.written_keys().count() > 1 {
             self.nemesis.on_commit(&mut self.cluster);

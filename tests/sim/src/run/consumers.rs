@@ -1,4 +1,5 @@
-//! Runs consumers of every change beside a workload, and an operator who changes the rules of the history. See [`crate::consumer`].
+//! Runs consumers of every change beside a workload, and an operator who changes the rules of the history.
+//! See [`crate::consumer`].
 
 use super::{HEAL_TIME, POLL_INTERVAL, Run};
 use crate::cluster::SimTimer;

@@ -10,7 +10,8 @@ use crate::workload::Workload;
 use core::time::Duration;
 use store::Key;
 
-/// An idle ring is watched for this long, in which a partition may be released twice: for an earlier fault, and to move.
+/// An idle ring is watched for this long, in which a partition may be released twice: for an earlier fault,
+/// and to move.
 const REST_TIME: Duration = Duration::from_secs(8);
 const RELEASES_AT_REST_MAX: usize = 2;
 /// With a longer `sharing_delay`, a partition could hardly join and leave more often in that time.
@@ -74,7 +75,8 @@ impl<M: Machine> Run<M> {
         violated("I6", "after healing, collections are unavailable or leases do not expire".to_owned())
     }
 
-    /// After healing, checks that no partition keeps joining and leaving a shared log, unless the run asks for releases.
+    /// After healing, checks that no partition keeps joining and leaving a shared log, unless the run asks
+    /// for releases.
     pub(super) fn check_sharing_rests(&mut self) -> Result<(), Violation> {
         let config = &self.settings.config;
         let joins_quickly = config.shares_logs && config.sharing_delay <= WATCHED_SHARING_DELAY_MAX;
@@ -127,9 +129,9 @@ impl<M: Machine> Run<M> {
         }
     }
 
-    /// Runs one operation on every key from a dedicated client, retrying until it is answered. Retries last for
-    /// at least the operation deadline: a busy leader rejects immediately, while the messages that it is waiting
-    /// for may have been lost before healing and are retransmitted only after a timeout.
+    /// Runs one operation on every key from a dedicated client, retrying until it is answered. Retries last
+    /// for at least the operation deadline: a busy leader rejects immediately, while the messages that it is
+    /// waiting for may have been lost before healing and are retransmitted only after a timeout.
     pub(super) fn require_success(
         &mut self,
         keys: &[Key],

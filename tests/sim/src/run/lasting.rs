@@ -71,7 +71,8 @@ struct Round {
     lease_calls: Vec<(RequestId, usize, LeaseId)>,
     status_calls: BTreeMap<NodeId, RequestId>,
     statuses: StatusChecker,
-    /// The first false report. It fails the round only at its end, because a failure that clients see says more.
+    /// The first false report. It fails the round only at its end, because a failure that clients see says
+    /// more.
     false_status: Option<String>,
 }
 
@@ -127,7 +128,8 @@ impl<M: Machine> Run<M> {
         Ok(())
     }
 
-    /// Waits until all nodes run and every partition has a quorum, or with `is_settled` until the ring is idle.
+    /// Waits until all nodes run and every partition has a quorum, or with `is_settled` until the ring is
+    /// idle.
     fn await_core(&mut self, is_settled: bool) -> Result<(), Violation> {
         let end = self.cluster.now() + self.settings.scaled(HEAL_TIME) * 2;
         let mut pause = Duration::from_millis(1);
@@ -152,8 +154,8 @@ impl<M: Machine> Run<M> {
             && self.cluster.replication_health(&BTreeSet::new()).spare_min >= 0
     }
 
-    /// Whether no leader is about to remove a healthy member, which it does at once with one that has no disk and
-    /// that it believes dead. The core would then lose its quorum.
+    /// Whether no leader is about to remove a healthy member, which it does at once with one that has no disk
+    /// and that it believes dead. The core would then lose its quorum.
     fn are_members_known(&mut self) -> Result<bool, Violation> {
         let nodes = self.cluster.serving();
         if nodes.iter().all(|n| n.id.is_durable()) {
@@ -280,7 +282,8 @@ impl<M: Machine> Run<M> {
             && self.cluster.processes().all(|p| p.me.id.is_durable())
     }
 
-    /// Cuts the power of the whole ring again and again, at intervals that are shorter than the TTL of the leases.
+    /// Cuts the power of the whole ring again and again, at intervals that are shorter than the TTL of the
+    /// leases.
     fn keep_restarting_ring(&mut self, round: &mut Round) -> Result<(), Violation> {
         self.cluster.coverage().count("lasting restarts of the whole ring");
         let all: Vec<_> = self.cluster.processes().map(|p| (p.me.addr, p.kind)).collect();
@@ -340,7 +343,8 @@ impl<M: Machine> Run<M> {
         let truth = Truth::of(&self.cluster, &round.faults, round.onset.is_some());
         let is_clogged = round.onset.is_some_and(|onset| now < onset);
         for node in self.cluster.processes().map(|p| p.me).collect::<Vec<_>>() {
-            // A durable node may hold its reply until a sync, so each tick reads the report that the last asked for.
+            // A durable node may hold its reply until a sync, so each tick reads the report that the last
+            // asked for.
             let earlier = round.status_calls.get(&node.id).copied();
             let reply = earlier.and_then(|id| self.take_reply(id));
             if earlier.is_none() || reply.is_some() {

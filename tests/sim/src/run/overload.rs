@@ -1,10 +1,10 @@
-//! Sends bursts of large and expensive requests, some of them during a fault. [`crate::resources`] checks frames
-//! and memory meanwhile.
+//! Sends bursts of large and expensive requests, some of them during a fault. [`crate::resources`] checks
+//! frames and memory meanwhile.
 //!
 //! Checks:
 //! 1. "stall": without a fault, the other partitions answer within a second, and no node is suspected.
-//! 2. "wedge": one failover time after the burst and its fault, every node serves every partition, keys with a TTL
-//!    expire, and the burst's data can be deleted.
+//! 2. "wedge": one failover time after the burst and its fault, every node serves every partition, keys with
+//!    a TTL expire, and the burst's data can be deleted.
 
 use super::probes::Probe;
 use super::{HEAL_TIME, POLL_INTERVAL, Run};

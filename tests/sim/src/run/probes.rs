@@ -1,4 +1,5 @@
-//! The requests of the scripts that follow the safety phase: probes of partitions, and calls whose reply is awaited.
+//! The requests of the scripts that follow the safety phase: probes of partitions, and calls whose reply is
+//! awaited.
 
 use super::Run;
 use crate::client_history::ClientAction;
@@ -33,7 +34,8 @@ impl<M: Machine> Run<M> {
         Ok(probe)
     }
 
-    /// The latency of a probe that has succeeded within `limit`, or why it has not. `None` while it still may.
+    /// The latency of a probe that has succeeded within `limit`, or why it has not. `None` while it still
+    /// may.
     pub(super) fn verdict(&self, probe: &Probe, limit: Duration) -> Option<Result<Duration, String>> {
         let op = self.history.get(probe.op)?;
         let latency = op.times.1.unwrap_or(self.cluster.now()).since(probe.sent_at);

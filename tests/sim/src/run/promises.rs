@@ -1,10 +1,11 @@
-//! The end of the scenario `commits`, on the healed ring: a restore or a forced recovery, the calls that were held back,
-//! and a calm period.
+//! The end of the scenario `commits`, on the healed ring: a restore or a forced recovery, the calls that were
+//! held back, and a calm period.
 //!
 //! Checks:
 //! 1. No lock, decision, commit id or job is left, and every key with a short TTL expires.
 //! 2. Transactions that only read the same keys all commit, and none is asked to abort.
-//! 3. Large transactions in one call commit beside a stream of small ones. No call takes long, unless a leader or a replica moves.
+//! 3. Large transactions in one call commit beside a stream of small ones. No call takes long, unless a
+//!    leader or a replica moves.
 //! 4. The watches of the collection show each commit as one revision.
 
 use super::{HEAL_TIME, Run};
@@ -22,7 +23,8 @@ use store::Key;
 const READERS: usize = 12;
 /// The transactions that run at once while one of them is large.
 const CONTENDERS: usize = 6;
-/// A large transaction begins after this many small ones at the latest. A single node answers each at once, so they never overlap.
+/// A large transaction begins after this many small ones at the latest. A single node answers each at once,
+/// so they never overlap.
 const SMALL_BEFORE_LARGE_MAX: usize = 100;
 /// A call in a calm period may take this many message delays and syncs, and a fixed time for backoffs.
 const CALL_DELAYS_MAX: u32 = 150;
@@ -79,7 +81,8 @@ impl<M: Machine> Run<M> {
         })
     }
 
-    /// Waits until every replica has what is decided now. The logs keep growing, because leaders record the ages of TTLs.
+    /// Waits until every replica has what is decided now. The logs keep growing, because leaders record the
+    /// ages of TTLs.
     fn until_replicas_have_caught_up(&mut self) -> Result<(), Violation> {
         let replicas = self.cluster.processes().flat_map(|p| p.machine.partitions());
         let ends: BTreeMap<_, _> =

@@ -1,10 +1,11 @@
 //! A proxy between clients and nodes, which sends a commit a second time without marking it as a repetition.
 //!
-//! The copy goes to any node, at once or late, and either beside the first sending or after its reply. The client gets one of the two
-//! replies.
+//! The copy goes to any node, at once or late, and either beside the first sending or after its reply. The
+//! client gets one of the two replies.
 //!
-//! Any commit with a point may be copied. `Execute` protects a commit only while its id is kept, so such a commit is copied only if
-//! the ring keeps its ids for the whole run, or if it overwrites a version that it has read.
+//! Any commit with a point may be copied. `Execute` protects a commit only while its id is kept, so such a
+//! commit is copied only if the ring keeps its ids for the whole run, or if it overwrites a version that it
+//! has read.
 
 use super::Run;
 use crate::cluster::SimTimer;

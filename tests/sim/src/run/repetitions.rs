@@ -1,5 +1,5 @@
-//! The faults between clients and nodes in the scenario `commits`: lost replies, late repetitions, and first attempts
-//! that arrive after their repetition.
+//! The faults between clients and nodes in the scenario `commits`: lost replies, late repetitions, and first
+//! attempts that arrive after their repetition.
 
 use super::Run;
 use crate::invariants::Violation;
@@ -77,7 +77,8 @@ impl<M: Machine> Run<M> {
         None
     }
 
-    /// Sometimes holds back a repetition or the read of a snapshot, while its client goes on with other transactions.
+    /// Sometimes holds back a repetition or the read of a snapshot, while its client goes on with other
+    /// transactions.
     pub(super) fn hold_or_return(&mut self, mut next: (PendingTx, Request)) -> Option<(PendingTx, Request)> {
         let may_be_late = next.0.is_in_doubt() || matches!(next.1, Request::ScanKeys(_));
         if !may_be_late || !self.disturbs_clients(600) {

@@ -1,4 +1,5 @@
-//! A client that makes stale reads beside every workload. The cluster checks the answers: see [`crate::stale`].
+//! A client that makes stale reads beside every workload. The cluster checks the answers: see
+//! [`crate::stale`].
 
 use super::Run;
 use crate::cluster::SimTimer;
@@ -80,7 +81,8 @@ impl<M: Machine> Run<M> {
         Ok(())
     }
 
-    /// Adds a stale range to its collection's history, whose checker compares it with the events up to its revision.
+    /// Adds a stale range to its collection's history, whose checker compares it with the events up to its
+    /// revision.
     pub(super) fn on_stale_reply(&mut self, id: RequestId, reply: Option<&Reply>) {
         if let Some(name) = self.stale_reader.open_ranges.remove(&id)
             && let Some(Reply::Queried(result)) = reply.map(Reply::without_age)

@@ -1,4 +1,5 @@
-//! Runs the watchers of plain keys beside a workload, and checks that their copies converge. See [`crate::watcher`].
+//! Runs the watchers of plain keys beside a workload, and checks that their copies converge. See
+//! [`crate::watcher`].
 
 use super::{HEAL_TIME, POLL_INTERVAL, Run};
 use crate::cluster::{Cluster, SimTimer};
@@ -145,8 +146,8 @@ impl<M: Machine> Run<M> {
 
 /// The log index of the entry that wrote a version, according to the replica that has decided the most.
 ///
-/// A version is its index plus an offset, which a forced recovery or a repair raises by far more than a log's length. A version
-/// from before that therefore has no index in the present log.
+/// A version is its index plus an offset, which a forced recovery or a repair raises by far more than a log's
+/// length. A version from before that therefore has no index in the present log.
 fn index_of<M: Machine>(cluster: &Cluster<M>, id: PartitionId, version: u64) -> Option<Index> {
     let replicas = cluster.processes().flat_map(|p| p.machine.partitions()).filter(|p| p.id == id);
     let replica = replicas.max_by_key(|p| p.log.chosen())?;

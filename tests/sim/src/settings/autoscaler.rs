@@ -26,7 +26,8 @@ const STRAINED_NODES_MAX: u8 = 8;
 pub enum Strain {
     /// Nothing: there is little data.
     None,
-    /// Each host receives this many bytes per second, so that a handover can take much longer than ten seconds.
+    /// Each host receives this many bytes per second, so that a handover can take much longer than ten
+    /// seconds.
     SlowLinks(usize),
     /// The first nodes are three quarters full, so that fewer of them have no room for all copies.
     NearlyFull,
@@ -116,7 +117,8 @@ pub(super) fn apply(s: &mut Settings) {
         commit_id_retention: s.config.commit_id_retention,
         comparison_interval: Duration::from_secs(20),
         stop_timeout: match strain {
-            // The manual says to raise the timeout for slow links. One link can then carry all the data four times.
+            // The manual says to raise the timeout for slow links. One link can then carry all the data four
+            // times.
             Strain::SlowLinks(rate) => {
                 base.stop_timeout.max(Duration::from_secs(40 + ring::to_u64(4 * values * VALUE_BYTES / rate)))
             }

@@ -5,7 +5,8 @@ use crate::rng::SimRng;
 use crate::run_kind::{Profile, Storage};
 use core::time::Duration;
 
-/// The clients that take chains of backups. Two of them compete for cuts, as a base and the deltas of the last chain do.
+/// The clients that take chains of backups. Two of them compete for cuts, as a base and the deltas of the
+/// last chain do.
 pub(crate) const FOLLOWERS: usize = 2;
 
 /// The faults, unless a profile is requested.

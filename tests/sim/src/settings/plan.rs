@@ -68,7 +68,8 @@ pub struct Plan {
     pub storage: Storage,
     /// The ring at the start, if the run has an upgrade.
     pub upgrade_from: Option<UpgradeFrom>,
-    /// If the upgrade pauses for the lasting faults: after how many steps, or at the latest before it is finished.
+    /// If the upgrade pauses for the lasting faults: after how many steps, or at the latest before it is
+    /// finished.
     pub upgrade_pause: Option<u64>,
     /// The enabled faults.
     pub faults: Vec<DurableFault>,

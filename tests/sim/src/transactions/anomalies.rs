@@ -8,8 +8,8 @@
 //! 2. A transaction of unknown outcome counts as committed if and only if one of its writes was observed.
 //! 3. Of the attempts of one call of the application, at most one writes.
 //!
-//! Source: Adya 1999 for the names (G0, G1a, G1b, G1c, G-single, G2); Elle (Kingsbury, Alvaro 2020) for the method;
-//! real-time order uses one barrier node per completion, which keeps the number of edges linear.
+//! Source: Adya 1999 for the names (G0, G1a, G1b, G1c, G-single, G2); Elle (Kingsbury, Alvaro 2020) for the
+//! method; real-time order uses one barrier node per completion, which keeps the number of edges linear.
 
 use super::graph::{Edge, Graph};
 use super::recorded::{ObservedOutcome, RecordedTx};
@@ -104,8 +104,8 @@ impl Observations<'_> {
         Ok(())
     }
 
-    /// Checks that lists contain no duplicates, that all reads agree on the order, and that the last read of a
-    /// list contains every committed append that completed before it.
+    /// Checks that lists contain no duplicates, that all reads agree on the order, and that the last read of
+    /// a list contains every committed append that completed before it.
     fn lists_keep_all(&mut self) -> Result<(), Anomaly> {
         let mut longest: BTreeMap<&Key, (&Vec<u64>, &RecordedTx)> = BTreeMap::new();
         for t in self.txns {
@@ -179,7 +179,8 @@ impl Observations<'_> {
         Ok(out.into_iter().map(|(k, v)| (k, v.into_iter().collect())).collect())
     }
 
-    /// The reads of a transaction that did not commit need not fit together, but each of them is linearizable.
+    /// The reads of a transaction that did not commit need not fit together, but each of them is
+    /// linearizable.
     fn uncommitted_reads_are_current(&self, order: &BTreeMap<Key, Vec<(u64, usize)>>) -> Result<(), Anomaly> {
         for (_, t) in self.txns.iter().enumerate().filter(|(i, _)| !self.live.contains(i)) {
             for r in &t.reads {
@@ -214,7 +215,8 @@ impl Observations<'_> {
                 if let Some(w) = r.write.and_then(|w| self.writes.get(&(r.key.clone(), w))) {
                     graph.add(w.txn, i, Edge::WriteRead);
                 }
-                // An absent key has no version. Deletable keys are not recorded as absent, so it was never written.
+                // An absent key has no version. Deletable keys are not recorded as absent, so it was never
+                // written.
                 let seen = if r.write.is_some() { r.version } else { 0 };
                 let next = line.partition_point(|w| w.0 <= seen);
                 if let Some((_, writer)) = line.get(next) {

@@ -60,7 +60,8 @@ impl GuardHistory {
         for claim in &self.claims {
             let deleted = deletions.get(&claim.key).and_then(|all| all.range(claim.since + 1..).next());
             let Some(&deleted) = deleted else { continue };
-            // A watch that was compacted may have missed an earlier deletion of a lock's key. A lease's has only one.
+            // A watch that was compacted may have missed an earlier deletion of a lock's key. A lease's has
+            // only one.
             let is_first = claim.since == 0 || claim.since >= known_after;
             if claim.is_held && deleted <= claim.revision
                 || !claim.is_held && is_first && deleted > claim.revision

@@ -4,12 +4,14 @@
 //! 1. At most one sending applies the commit, and none does if a repetition is answered with "not applied".
 //! 2. The repetition of a commit in one call applies nothing, and is never answered with "not applied".
 //! 3. No transaction commits with a failed condition.
-//! 4. While its id is kept, a conflict or a failed condition holds for all sendings, marked as repetitions or not.
+//! 4. While its id is kept, a conflict or a failed condition holds for all sendings, marked as repetitions or
+//!    not.
 //! 5. All responses to a commit with a point agree, however late they come.
 //! 6. Of the commits of one call of the application, at most one is applied.
 //!
-//! A commit without a point whose log has no read points is fenced only for `commit_id_retention`, which is very short in these runs. The denial of such a
-//! commit is therefore binding only if every other sending had ended when the repetition arrived.
+//! A commit without a point whose log has no read points is fenced only for `commit_id_retention`, which is
+//! very short in these runs. The denial of such a commit is therefore binding only if every other sending had
+//! ended when the repetition arrived.
 
 use super::guards::GuardHistory;
 use crate::coverage::Coverage;
@@ -126,7 +128,8 @@ impl CommitLedger {
         self.commits.get(&id).is_some_and(|sendings| sendings.is_copied)
     }
 
-    /// Whether all sendings so far end while the id is kept, so that an outcome which is reported now holds for them.
+    /// Whether all sendings so far end while the id is kept, so that an outcome which is reported now holds
+    /// for them.
     pub fn covers_all_sendings(&self, now: Time, id: CommitId) -> bool {
         self.commits.get(&id).is_some_and(|s| s.is_kept(now) && (self.outlasts_run || s.unsettled == 0))
     }

@@ -1,5 +1,5 @@
-//! The keys and values of the transaction workload. A plain key begins with `t`, and a key of the collection with `c`. The
-//! second letter says what it is:
+//! The keys and values of the transaction workload. A plain key begins with `t`, and a key of the collection
+//! with `c`. The second letter says what it is:
 //!
 //! | letter | key |
 //! |---|---|

@@ -4,10 +4,11 @@
 //! over all accounts, interleaved with single-key operations. A commit of unknown outcome is retried with
 //! the same transaction log at a random node.
 //!
-//! Half of the transactions commit with a point. The others use `Execute`, as Scalaris' clients and generated stubs do.
+//! Half of the transactions commit with a point. The others use `Execute`, as Scalaris' clients and generated
+//! stubs do.
 //!
-//! A *varied* workload adds commit ids in one call, conditions, patches, TTLs, large values, large transactions,
-//! snapshots and backups. Its logs may omit their values, or lack the trailer. It also uses
+//! A *varied* workload adds commit ids in one call, conditions, patches, TTLs, large values, large
+//! transactions, snapshots and backups. Its logs may omit their values, or lack the trailer. It also uses
 //! keys of a collection beside the plain ones, with locks, leases and a watcher.
 //!
 //! Invariants:
@@ -181,7 +182,8 @@ impl PendingTx {
         self.is_committing && self.is_retryable
     }
 
-    /// Whether other clients should get time to change what it has read in the collection. That holds for half of the calls.
+    /// Whether other clients should get time to change what it has read in the collection. That holds for
+    /// half of the calls.
     pub fn is_slow(&self) -> bool {
         self.has_read && self.uses_collection() && self.commit_retries == 0 && self.txn.call.is_multiple_of(2)
     }
@@ -541,7 +543,8 @@ impl TxClients {
         Some((open, request))
     }
 
-    /// Records the reads so far as a transaction of their own, so that they must be of one state even without a commit.
+    /// Records the reads so far as a transaction of their own, so that they must be of one state even without
+    /// a commit.
     fn require_consistent_reads(&mut self, open: &PendingTx, at: u64) {
         self.add_up(open);
         self.txns.push(RecordedTx {

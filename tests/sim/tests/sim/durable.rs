@@ -1,4 +1,5 @@
-//! Scripted schedules for durable nodes: crashes, power cuts and disk faults at the step where each rule matters.
+//! Scripted schedules for durable nodes: crashes, power cuts and disk faults at the step where each rule
+//! matters.
 //!
 //! In a ring of three, `a` is the first leader.
 

@@ -80,8 +80,8 @@ impl Changes {
     }
 
     async fn open(&self) -> Result<Streaming<WatchResponse>, Diagnostic> {
-        // This read finds a healthy server and renews the login. It also fails if the next revision is the compacted one, whose
-        // deletions some versions of etcd silently omit from a watch.
+        // This read finds a healthy server and renews the login. It also fails if the next revision is the
+        // compacted one, whose deletions some versions of etcd silently omit from a watch.
         self.source
             .range(RangeRequest { key: ALL.into(), revision: self.delivered, ..RangeRequest::default() })
             .await?;

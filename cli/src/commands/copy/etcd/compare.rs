@@ -9,7 +9,8 @@ use proto::etcd::etcdserverpb::RangeRequest;
 use proto::etcd::mvccpb::KeyValue;
 use std::collections::VecDeque;
 
-/// The most keys in a page of etcd, which has no limit in bytes. With its default settings, they cannot exceed 96 MiB.
+/// The most keys in a page of etcd, which has no limit in bytes. With its default settings, they cannot
+/// exceed 96 MiB.
 const SOURCE_PAGE_KEYS_MAX: usize = 64;
 /// A ring ends a page early if it would be too large.
 const DESTINATION_PAGE_KEYS_MAX: usize = 1000;

@@ -23,7 +23,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tonic::{Code, Status};
 
-/// Limits on a batch, unless it is a single key. A transaction may have 128 operations and 1.5 MiB, and has each key twice.
+/// Limits on a batch, unless it is a single key. A transaction may have 128 operations and 1.5 MiB, and has
+/// each key twice.
 const BATCH_KEYS_MAX: usize = 120;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// How often a batch is sent again after attempts with an unknown outcome.
@@ -83,7 +84,8 @@ impl Destination {
     pub(super) async fn push(&mut self, kv: KeyValue, is_delete: bool) -> Result<(), Diagnostic> {
         let bytes = kv.key.len() + kv.value.len();
         let is_full = self.batch.len() >= BATCH_KEYS_MAX || self.batch_bytes + bytes > BATCH_BYTES_MAX;
-        // Otherwise the last change of a key would stand for all. That is right unless it is deleted and created again.
+        // Otherwise the last change of a key would stand for all. That is right unless it is deleted and
+        // created again.
         if is_full || !is_delete && matches!(self.batch.get(&kv.key[..]), Some(None)) {
             self.flush().await?;
         }
@@ -194,8 +196,9 @@ impl Destination {
         Err(diverged("the destination has another writer", cause))
     }
 
-    /// Makes a last revision and compacts all before it, so that a watch that resumes from the source gets a compaction error.
-    /// That includes a watch from the revision after `source_revision`, so it takes two revisions. Returns the last.
+    /// Makes a last revision and compacts all before it, so that a watch that resumes from the source gets a
+    /// compaction error. That includes a watch from the revision after `source_revision`, so it takes two
+    /// revisions. Returns the last.
     pub(super) async fn seal(&mut self, source_revision: i64) -> Result<i64, Diagnostic> {
         let marker = KeyValue {
             key: self.marker.clone().into(),

@@ -105,7 +105,8 @@ impl Leases {
         self.destination.try_call(LeaseRevokeRequest { id }, revoke).await.map(drop)
     }
 
-    /// Whether the source has this lease with another TTL. Clients may choose ids, and grant the same one again.
+    /// Whether the source has this lease with another TTL. Clients may choose ids, and grant the same one
+    /// again.
     async fn has_other_ttl(&self, id: i64, ttl_s: i64) -> Result<bool, Diagnostic> {
         Ok(granted_ttl(&self.source, id).await?.is_some_and(|granted| granted.max(TTL_MIN_S) != ttl_s))
     }
@@ -152,7 +153,8 @@ impl Leases {
         self.table.lock().await.insert(id, Mirrored { ttl, renewed: Instant::now(), ended_by: None });
     }
 
-    /// Gives each lease its full TTL for its holder to return, and counts them. Fails if the destination has lost one.
+    /// Gives each lease its full TTL for its holder to return, and counts them. Fails if the destination has
+    /// lost one.
     pub(super) async fn hand_over(&self) -> Result<usize, Diagnostic> {
         let all: Vec<i64> = self.table.lock().await.keys().copied().collect();
         let renew_all = |ids| async move {

@@ -198,8 +198,8 @@ impl Mirror {
         Ok(self.source.revision().await? - self.applied())
     }
 
-    /// Applies the changes up to the source's current revision. Returns whether all were deletions of leased keys, which only a
-    /// watch with previous values shows.
+    /// Applies the changes up to the source's current revision. Returns whether all were deletions of leased
+    /// keys, which only a watch with previous values shows.
     async fn drain(&mut self) -> Result<bool, Diagnostic> {
         let (revision, mut reopenings, mut is_expiry) = (self.source.revision().await?, 0, true);
         while self.applied() < revision {
@@ -238,7 +238,8 @@ impl Mirror {
     pub(super) async fn cut_over(&mut self) -> Result<Report, Diagnostic> {
         self.drain().await?;
         self.verify().await?;
-        // Leases go on expiring after their holders have stopped. Any other change shows that a writer is left.
+        // Leases go on expiring after their holders have stopped. Any other change shows that a writer is
+        // left.
         self.changes = Changes::after(&self.source, self.applied(), true);
         self.report.is_settled = self.drain().await?;
         self.leases.sync(self.applied()).await?;

@@ -72,7 +72,8 @@ mod tests {
     use proto::etcd::mvccpb::KeyValue;
     use std::collections::BTreeSet;
 
-    /// Reads all keys from a model of etcd. Returns the number of requests, and of the keys that etcd has counted for them.
+    /// Reads all keys from a model of etcd. Returns the number of requests, and of the keys that etcd has
+    /// counted for them.
     fn scan(keys: &BTreeSet<Vec<u8>>, keys_max: usize) -> (usize, usize) {
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         let (mut pager, mut read, mut requests, mut counted) = (Pager::new(keys_max), Vec::new(), 0, 0);

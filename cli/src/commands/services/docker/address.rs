@@ -16,7 +16,8 @@ pub(super) const ADDRESS: &str = "kvnode.address";
 pub(crate) enum Host {
     /// The whole ring runs on it.
     Alone,
-    /// The ring has nodes elsewhere, though the clients may all be here. Those nodes reach it at this address, if that is known.
+    /// The ring has nodes elsewhere, though the clients may all be here. Those nodes reach it at this
+    /// address, if that is known.
     Guessed(Option<IpAddr>),
     /// Clients on other hosts reach it at this address.
     Advertised(IpAddr),
@@ -41,7 +42,8 @@ impl Site {
         if is_chosen || networks.len() < 2 && self.host == Host::Alone { Vec::new() } else { networks }
     }
 
-    /// The address in the named network, else in the only overlay network, else the host's, else that in the only network.
+    /// The address in the named network, else in the only overlay network, else the host's, else that in the
+    /// only network.
     pub(super) fn address(
         &self,
         container: &Container,

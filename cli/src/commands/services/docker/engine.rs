@@ -129,8 +129,9 @@ impl Engine {
 
     /// The running containers with a service label, and whether their health check passes, if they have one.
     ///
-    /// Podman has no filter for the containers without a check, so the failing ones are subtracted. They are listed before and
-    /// after the others, so that one that starts or ends in between does not pass for healthy.
+    /// Podman has no filter for the containers without a check, so the failing ones are subtracted. They are
+    /// listed before and after the others, so that one that starts or ends in between does not pass for
+    /// healthy.
     pub(super) async fn containers(&self) -> io::Result<Vec<(Container, bool)>> {
         let running = json!({ "label": [SERVICE], "status": ["running"] });
         let mut failing = running.clone();
@@ -163,14 +164,16 @@ impl Engine {
         Ok(networks.into_iter().filter(spans_machines).map(|n| n.name).collect())
     }
 
-    /// The signal with which the engine asks a container to stop. `None` if the container is gone or has no service label.
+    /// The signal with which the engine asks a container to stop. `None` if the container is gone or has no
+    /// service label.
     pub(super) async fn stop_signal(&self, id: &str) -> io::Result<Option<u8>> {
         let config = self.config(id).await?;
         let signal = signal_number(config["StopSignal"].as_str().unwrap_or_default());
         Ok(signal.filter(|_| !config["Labels"][SERVICE].is_null()))
     }
 
-    /// The ports that a container exposes. The list lacks them in the host's network, and in Podman unless they are published.
+    /// The ports that a container exposes. The list lacks them in the host's network, and in Podman unless
+    /// they are published.
     pub(super) async fn exposed_ports(&self, id: &str) -> io::Result<BTreeSet<u16>> {
         let config = self.config(id).await?;
         let names = config["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
@@ -187,7 +190,8 @@ impl Engine {
         }
     }
 
-    /// Subscribes to events. The filter leaves out those of each run of a health check. In Podman's filter, `die` is `died`.
+    /// Subscribes to events. The filter leaves out those of each run of a health check. In Podman's filter,
+    /// `die` is `died`.
     pub(super) async fn events(&self) -> io::Result<Events> {
         let filters = json!({
             "type": ["container", "network"],
@@ -269,7 +273,8 @@ impl Container {
             || networks.is_some_and(|networks| networks.contains_key("host"))
     }
 
-    /// Where other machines reach its `port` on the host, whose address is `host_ip`. That address and TCP are preferred.
+    /// Where other machines reach its `port` on the host, whose address is `host_ip`. That address and TCP
+    /// are preferred.
     pub(super) fn published(&self, port: u16, host_ip: Option<IpAddr>) -> Option<SocketAddr> {
         if self.is_in_host_network() {
             return Some(SocketAddr::new(host_ip?, port));

@@ -60,7 +60,8 @@ impl Entries {
         }
     }
 
-    /// Follows `wanted` until this is dropped. It returns only if the ring refuses the first registration as a whole.
+    /// Follows `wanted` until this is dropped. It returns only if the ring refuses the first registration as
+    /// a whole.
     pub(super) async fn follow(&mut self, mut wanted: watch::Receiver<Instances>) -> Error {
         loop {
             let next_attempt = Instant::now() + WRITE_INTERVAL;
@@ -85,7 +86,8 @@ impl Entries {
         }
     }
 
-    /// Ends without deleting the entries, so that a successor that starts within the TTL takes them over without a gap.
+    /// Ends without deleting the entries, so that a successor that starts within the TTL takes them over
+    /// without a gap.
     pub(super) fn leave_to_expire(self) {
         // Dropping a lease would revoke it.
         std::mem::forget((self.lease, self.superseded));

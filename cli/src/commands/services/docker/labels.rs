@@ -69,7 +69,8 @@ fn split_tags(list: &str) -> Vec<String> {
     tags
 }
 
-/// Warns if a comma seems to have cut one of Traefik's lists, which can drop a middleware such as authentication.
+/// Warns if a comma seems to have cut one of Traefik's lists, which can drop a middleware such as
+/// authentication.
 fn cut_list(tags: &[String]) -> Option<String> {
     let may_be_list = |tag: &str| tag.starts_with("traefik.") && !tag.starts_with("traefik.enable=");
     let (tag, next) =

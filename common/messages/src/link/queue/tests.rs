@@ -26,7 +26,8 @@ fn filled(messages: impl IntoIterator<Item = (Message, usize)>) -> SendQueue<usi
     queue
 }
 
-/// Writes everything. Returns the attachments in the order of arrival, each with the bytes written until then.
+/// Writes everything. Returns the attachments in the order of arrival, each with the bytes written until
+/// then.
 fn drain(queue: &mut SendQueue<usize>, now: Time) -> Vec<(usize, usize)> {
     let (mut arrived, mut total) = (Vec::new(), 0);
     let mut under_way = PerClass::<Option<MessageBatch<usize>>>::default();

@@ -1,7 +1,7 @@
 //! Pins the variants of each enum that peers exchange or that logs hold.
 //!
-//! A new variant fails here. Classify it in `message::protocol` or `compat::commands`, unless only a command that is classified
-//! can produce it, and then add its name. After a release, add the names to the numbers.
+//! A new variant fails here. Classify it in `message::protocol` or `compat::commands`, unless only a command
+//! that is classified can produce it, and then add its name. After a release, add the names to the numbers.
 
 use crate::message::Message;
 use crate::options::Options;
@@ -45,7 +45,8 @@ fn variants<T: DeserializeOwned>() -> &'static [&'static str] {
     variants
 }
 
-/// Descends into the first field of each struct or tuple, and fails with the name of the first newtype that it meets.
+/// Descends into the first field of each struct or tuple, and fails with the name of the first newtype that
+/// it meets.
 struct FirstField;
 
 impl IntoDeserializer<'_, Error> for FirstField {
@@ -99,7 +100,8 @@ fn every_new_message_begins_with_options() {
     }
 }
 
-/// Checks that an enum has the `released` variants of the previous release, and then exactly those that this one has `added`.
+/// Checks that an enum has the `released` variants of the previous release, and then exactly those that this
+/// one has `added`.
 #[track_caller]
 fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
     assert_eq!(variants::<T>().get(released..), Some(added), "{}", core::any::type_name::<T>());

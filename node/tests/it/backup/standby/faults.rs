@@ -93,8 +93,8 @@ fn next_to_log(nodes: &[Node], before: &[usize], step: &str) -> usize {
     }
 }
 
-/// Starts a standby, and strikes at a step. With `is_killed`, all nodes are killed. Otherwise the acting node is paused until the others
-/// have promoted the ring, so all that it was about to send arrives late.
+/// Starts a standby, and strikes at a step. With `is_killed`, all nodes are killed. Otherwise the acting node
+/// is paused until the others have promoted the ring, so all that it was about to send arrives late.
 fn strike(sites: &Sites, source: &Node, step: &str, is_killed: bool) {
     let plan = sites.standby_nodes(&addresses::<3>(), "saved").flags(&["--data-dir", "data-{ip}"]).seeds(3);
     let plan = plan.env(&[("WIRE_TEST_STANDBY_PAUSE_MS", "100")]);

@@ -85,7 +85,8 @@ fn only_the_difference_of_a_new_base_and_the_omissions_of_a_list_change_a_standb
     sites.wait_current(&standby);
     assert!(standby.log().contains(r#""is_compared":true"#), "{}", standby.log());
 
-    // A compaction loses the deletions of a collection, and a restart without a last delta those of plain keys.
+    // A compaction loses the deletions of a collection, and a restart without a last delta those of plain
+    // keys.
     sites
         .run(&source, &["del unlisted --collection jobs", "put added new --collection jobs", "del unlisted"]);
     sites.run(&source, &["raise-revision jobs --above 1 --yes", "collection delete unlisted --yes"]);

@@ -128,8 +128,8 @@ impl Bank {
         wait("transfers are acknowledged", || self.count() > before + 10);
     }
 
-    /// Demands that the balances follow from the receipts, and that the first `kept` acknowledged transfers have one. It forgets the
-    /// others that were lost.
+    /// Demands that the balances follow from the receipts, and that the first `kept` acknowledged transfers
+    /// have one. It forgets the others that were lost.
     #[track_caller]
     fn audit(&self, sites: &Sites, site: &Site, kept: usize) {
         let receipts = site.insist(sites, "ls --collection receipts");

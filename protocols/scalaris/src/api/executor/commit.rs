@@ -50,8 +50,9 @@ fn commit_request(log: &Log) -> TxRequest {
 }
 
 impl Executor<'_> {
-    /// Commits a log. Without a ticket, a single-key transaction becomes a plain write, conditional on the version read.
-    /// If the caller `will_retry` after a conflict, the abort may name only some of the changed keys.
+    /// Commits a log. Without a ticket, a single-key transaction becomes a plain write, conditional on the
+    /// version read. If the caller `will_retry` after a conflict, the abort may name only some of the changed
+    /// keys.
     pub(super) async fn commit(
         &self,
         mut log: Log,
@@ -77,7 +78,8 @@ impl Executor<'_> {
 
     /// Commits a log at most once, however often it is sent. An abort holds for all sendings.
     ///
-    /// Even a log whose operations have failed goes to the core, because the writes of an earlier sending may be the cause.
+    /// Even a log whose operations have failed goes to the core, because the writes of an earlier sending may
+    /// be the cause.
     async fn commit_once(&self, log: &Log, ticket: &Ticket) -> Result<CommitResult, ApiError> {
         let once = OnceCommit { id: ticket.id, point: Some(ticket.point), collection: None };
         let mut reply =
@@ -87,7 +89,8 @@ impl Executor<'_> {
         let writes_logged_keys =
             !written.is_empty() && written.iter().all(|(key, _)| ticket.logged_keys.contains(*key));
         if matches!(reply, Reply::Failed(Failure::CommitUnknown)) && !is_failed && writes_logged_keys {
-            // A slow transaction has outlived its point. The versions in its log can still prove that it is new.
+            // A slow transaction has outlived its point. The versions in its log can still prove that it is
+            // new.
             let mut request = commit_request(log);
             request.log.trailer.ring = Some(ticket.point.ring);
             let op = Some(CommitId { seq: 1, ..ticket.id });

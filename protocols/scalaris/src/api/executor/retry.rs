@@ -50,13 +50,15 @@ impl Retries {
     }
 }
 
-/// The outcome of a request whose own result is lost. A commit that is applied implies that its edits have succeeded.
+/// The outcome of a request whose own result is lost. A commit that is applied implies that its edits have
+/// succeeded.
 pub(super) fn without_result(request: &Request) -> Outcome {
     if request.edit().is_some() { Outcome::Ok } else { Outcome::Timeout }
 }
 
 impl Executor<'_> {
-    /// Lets the core run the list, and returns an outcome for each request. `None` means that nothing was applied.
+    /// Lets the core run the list, and returns an outcome for each request. `None` means that nothing was
+    /// applied.
     pub(super) async fn commit_under_locks(
         &self,
         requests: &[Request],

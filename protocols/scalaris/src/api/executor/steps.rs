@@ -22,10 +22,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::{Data, Key, Value};
 
 impl Executor<'_> {
-    /// Executes `requests` on `log`, and returns their results as `render` converts them. After a commit the log is empty.
+    /// Executes `requests` on `log`, and returns their results as `render` converts them. After a commit the
+    /// log is empty.
     ///
-    /// The operations' results are rendered before the commit, so that a failure to render them applies nothing.
-    /// A list that is a whole transaction is retried after a conflict.
+    /// The operations' results are rendered before the commit, so that a failure to render them applies
+    /// nothing. A list that is a whole transaction is retried after a conflict.
     pub async fn req_list<T, E: From<ApiError>>(
         &self,
         log: &mut Log,
@@ -58,7 +59,8 @@ impl Executor<'_> {
                 return Ok(results);
             }
             if let Some(outcomes) = self.commit_under_locks(requests).await? {
-                // An error would now deny a commit, so a value that cannot be sent becomes a read that timed out.
+                // An error would now deny a commit, so a value that cannot be sent becomes a read that timed
+                // out.
                 let without_value =
                     |o: &Outcome| render(if o.value_bytes() > 0 { &Outcome::Timeout } else { o });
                 return render_all(&outcomes, &render)
@@ -136,7 +138,8 @@ impl Executor<'_> {
         Ok((reads, stamp))
     }
 
-    /// Unlike a plain read, this returns a stamp, and the index up to which a missing key is known to be absent.
+    /// Unlike a plain read, this returns a stamp, and the index up to which a missing key is known to be
+    /// absent.
     async fn read_transactionally(
         &self,
         keys: Vec<String>,

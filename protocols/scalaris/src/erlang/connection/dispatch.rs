@@ -108,7 +108,8 @@ impl Connection {
             offload::charge(LARGE_BYTES).await;
             let call = Call::parse(&account, &frame[offset..], server.limits());
             drop(frame);
-            // The frame would otherwise still be resident when the core copies the value for the other replicas.
+            // The frame would otherwise still be resident when the core copies the value for the other
+            // replicas.
             account.trim_before_copying();
             respond(server, account, name, responder, call).await
         });

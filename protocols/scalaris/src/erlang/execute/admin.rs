@@ -99,7 +99,8 @@ impl Execution<'_> {
             .nil();
     }
 
-    /// The member table has no Erlang node names, so each peer is reported with this node's name and its own IP address.
+    /// The member table has no Erlang node names, so each peer is reported with this node's name and its own
+    /// IP address.
     async fn other_processes(&self, max: usize, out: &mut Writer) -> Result<(), ApiError> {
         let mut others = other_processes(&members_alive(&self.api).await?, self.api.info().client_addr);
         others.truncate(max);

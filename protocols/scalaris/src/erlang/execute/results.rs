@@ -26,7 +26,8 @@ pub(super) fn reserve_outcome(account: &Account, outcome: Outcome) -> Result<Out
 }
 
 impl ResultFormat {
-    /// Appends the result of a call that is one auto-commit operation. An error that the result cannot hold is returned.
+    /// Appends the result of a call that is one auto-commit operation. An error that the result cannot hold
+    /// is returned.
     pub(crate) fn single(
         self,
         account: &Account,
@@ -41,7 +42,8 @@ impl ResultFormat {
         })
     }
 
-    /// Appends an element of `req_list_commit_each`'s result. An error is not an `abort`, because retrying it would not help.
+    /// Appends an element of `req_list_commit_each`'s result. An error is not an `abort`, because retrying it
+    /// would not help.
     pub(super) fn write_or_error(self, out: &mut Writer, outcome: &Result<Outcome, ApiError>) {
         match outcome {
             Ok(outcome) => self.write(out, outcome),

@@ -6,7 +6,8 @@ use super::{
     TermView, Terms, V4_PORT, VERSION, Writer,
 };
 
-/// The canonical external form of `term`, which has at most twice its size. `None` if it is nested deeper than [`DEPTH_MAX`].
+/// The canonical external form of `term`, which has at most twice its size. `None` if it is nested deeper
+/// than [`DEPTH_MAX`].
 pub fn canonical(term: Term<'_>) -> Option<Vec<u8>> {
     let mut out = Writer(Vec::with_capacity(1 + term.as_bytes().len()));
     put(out.raw(&[VERSION]), term, 0)?;
@@ -59,7 +60,8 @@ fn put_opaque(out: &mut Writer, term: Term<'_>) -> Option<()> {
     Some(())
 }
 
-/// Sorts the pairs by their encoding. Only their offsets are sorted, because a pair may be as short as two bytes.
+/// Sorts the pairs by their encoding. Only their offsets are sorted, because a pair may be as short as two
+/// bytes.
 fn put_map(out: &mut Writer, mut parts: Terms<'_>, depth: usize) -> Option<()> {
     let (mut pairs, mut spans) = (Writer::default(), Vec::with_capacity(parts.len() / 2));
     while let (Some(key), Some(value)) = (parts.next(), parts.next()) {

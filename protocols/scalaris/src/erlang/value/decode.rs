@@ -10,11 +10,13 @@ use std::collections::BTreeMap;
 use store::value::ValueError;
 use store::{Data, Value};
 
-/// A part of a list or object exists this often at once: in a growing buffer, its replacement, and the finished value.
+/// A part of a list or object exists this often at once: in a growing buffer, its replacement, and the
+/// finished value.
 const NESTED_COPIES: usize = 4;
 /// The encoded size of a short value in a list, including its tag and length.
 const SCALAR_BYTES: usize = 4;
-/// A member of an object while the members are sorted: its share of a B-tree node, and the allocation of its name.
+/// A member of an object while the members are sorted: its share of a B-tree node, and the allocation of its
+/// name.
 const MEMBER_BYTES: usize = 128;
 /// Sorting a map or converting a wide string takes up to this many times the term's size.
 const CONVERSION_COPIES: usize = 8;
@@ -66,7 +68,8 @@ impl Decoder {
         term.list().map(|elements| self.elements(elements, Context::Plain, 0)).transpose()
     }
 
-    /// Passes the term that `api_txc` encodes as `term` to `convert`: a binary holds an external term, which may be compressed.
+    /// Passes the term that `api_txc` encodes as `term` to `convert`: a binary holds an external term, which
+    /// may be compressed.
     pub fn unpack<T>(
         &mut self,
         term: Term<'_>,
@@ -173,7 +176,8 @@ impl Decoder {
         list.map_err(|e| e.0)
     }
 
-    /// The members of a `{struct, Pairs}`; `None` if no object can represent them, or the object would look like a wrapper.
+    /// The members of a `{struct, Pairs}`; `None` if no object can represent them, or the object would look
+    /// like a wrapper.
     fn members<'a>(&mut self, pairs: Terms<'a>) -> Result<Option<BTreeMap<String, Term<'a>>>, ApiError> {
         let mut members = BTreeMap::new();
         for pair in pairs {
@@ -199,8 +203,8 @@ impl Decoder {
     }
 }
 
-/// Guesses whether a list of code points was meant as a string. Clients send a string in the compact form unless it is too long
-/// or leaves Latin-1, and Java never sends a list in that form.
+/// Guesses whether a list of code points was meant as a string. Clients send a string in the compact form
+/// unless it is too long or leaves Latin-1, and Java never sends a list in that form.
 fn is_string(text: &str, elements: &Terms<'_>, context: Context) -> bool {
     if context == Context::Json || text.is_empty() {
         return true;

@@ -13,7 +13,8 @@ const OVERHEAD_BYTES: usize = 20;
 pub enum NonFinite {
     /// As floats, which Java reads.
     Floats,
-    /// As the atoms `'NaN'`, `'Infinity'` and `'-Infinity'`. Erlang closes a connection on which such a float arrives.
+    /// As the atoms `'NaN'`, `'Infinity'` and `'-Infinity'`. Erlang closes a connection on which such a float
+    /// arrives.
     Atoms,
 }
 

@@ -41,8 +41,8 @@ impl Ring {
     }
 }
 
-/// The means over several rings, in thousandths: the pairs that share a partition, the replicas and the leaders of the
-/// fullest node over the mean, and the replicas that a join and a leave move over the minimum.
+/// The means over several rings, in thousandths: the pairs that share a partition, the replicas and the
+/// leaders of the fullest node over the mean, and the replicas that a join and a leave move over the minimum.
 fn measure(size: usize, zones: usize) -> [usize; 5] {
     const RINGS: usize = 8;
     let mut sums = [0; 5];

@@ -143,7 +143,8 @@ impl World {
         self.check(false);
     }
 
-    /// Checks the newest point or all, in the bucket and in its replica. `TestRing::restore` checks that the data is right.
+    /// Checks the newest point or all, in the bucket and in its replica. `TestRing::restore` checks that the
+    /// data is right.
     fn check(&self, checks_all: bool) {
         for harmed in [&self.harmed.borrow()[..], &[]] {
             let bucket = &TestBucket::reliable(&self.objects);

@@ -18,14 +18,16 @@ use destination::chain::LinkId;
 use errors::Diagnostic;
 use serde::{Deserialize, Serialize};
 
-/// How often a chain gets a new base, or the base of an idle ring is read again, if nothing asks for that sooner.
+/// How often a chain gets a new base, or the base of an idle ring is read again, if nothing asks for that
+/// sooner.
 pub(super) const BASE_INTERVAL_MAX: Duration = Duration::from_hours(24);
 /// After this many failures in a row, the holder lets another node try, and `status` reports the error.
 pub(super) const FAILURES_PER_TURN: u32 = 3;
 /// How much later than expected a write of the record may arrive, before another node takes over.
 const CLAIM_SLACK: Duration = Duration::from_secs(4);
 
-/// Damage is reported for so many intervals, even if a new chain has replaced it. That chain has been checked twice by then.
+/// Damage is reported for so many intervals, even if a new chain has replaced it. That chain has been checked
+/// twice by then.
 const INTERVALS_PER_DAMAGE: u32 = 60;
 
 /// A chain that cannot be restored up to its end.
@@ -199,7 +201,8 @@ impl ChainRecord {
         let soon = RETRY.delay(self.breaks.saturating_sub(1)).min(settings.interval);
         let daily = BASE_INTERVAL_MAX.max(settings.interval);
         let Some(link) = self.link_to_continue(schedule, &settings.location) else {
-            // Nodes that name other destinations than the holder would otherwise take bases by turns, without end.
+            // Nodes that name other destinations than the holder would otherwise take bases by turns, without
+            // end.
             let is_saved_elsewhere =
                 self.is_held && self.location != settings.location.to_string() && !is_behind;
             return (FullBackup::Base, if is_saved_elsewhere { daily } else { soon });

@@ -10,7 +10,8 @@ use core::time::Duration;
 use parking_lot::Mutex;
 use telemetry::moment::Moment;
 
-/// After a longer silence, this node may have been cut off, so that the next record that it gets can be of any age.
+/// After a longer silence, this node may have been cut off, so that the next record that it gets can be of
+/// any age.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]

@@ -70,7 +70,8 @@ pub(super) struct Vacancy {
 }
 
 impl Vacancy {
-    /// Notes whether the turn is free, and returns whether this node has left it to the others for long enough.
+    /// Notes whether the turn is free, and returns whether this node has left it to the others for long
+    /// enough.
     pub(super) fn may_claim(&mut self, is_free: bool, has_problem: bool, now: Instant) -> bool {
         self.free_since = is_free.then(|| self.free_since.unwrap_or(now));
         self.free_since
@@ -84,7 +85,8 @@ pub(in crate::backup) async fn take<C: Claim>(api: &Api, read: &RingRecords, cla
     written.inspect_err(|error| debug!(?error, "cannot claim the next backup")).unwrap_or(false)
 }
 
-/// Rewrites the record to show that this node is still working. Returns only when another node has taken over.
+/// Rewrites the record to show that this node is still working. Returns only when another node has taken
+/// over.
 pub(super) async fn renew(api: &Api, claim: &impl Claim) {
     loop {
         sleep(RENEW_INTERVAL).await;

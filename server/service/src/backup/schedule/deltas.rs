@@ -30,11 +30,14 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
-/// A holder whose requests hang must soon let another node try. A part of an upload takes 20 s on the slowest link.
+/// A holder whose requests hang must soon let another node try. A part of an upload takes 20 s on the slowest
+/// link.
 const STUCK_AFTER: Duration = Duration::from_mins(1);
-/// After so many intervals, the holder looks for missing links and for a copy of the ring, and reads its credentials again.
+/// After so many intervals, the holder looks for missing links and for a copy of the ring, and reads its
+/// credentials again.
 const INTERVALS_PER_OPENING: u32 = 90;
-/// The same while the node's check of the destination fails. Deltas would go on into a directory that has lost its mount.
+/// The same while the node's check of the destination fails. Deltas would go on into a directory that has
+/// lost its mount.
 const INTERVALS_PER_DOUBTFUL_OPENING: u32 = 3;
 
 /// Why a delta was not saved.
@@ -135,7 +138,8 @@ impl Holder<'_> {
         }
     }
 
-    /// Brings the chain up to date, and notes that in `record`. Returns the moment up to which all writes are saved.
+    /// Brings the chain up to date, and notes that in `record`. Returns the moment up to which all writes are
+    /// saved.
     #[expect(clippy::result_large_err, reason = "it returns once for each delta")]
     async fn save(&mut self, record: &mut ChainRecord) -> Result<Moment, Unsaved> {
         let Schedule { api, settings } = *self.schedule;
@@ -194,7 +198,8 @@ impl Holder<'_> {
         Ok(began)
     }
 
-    /// Adds a delta if anything has changed. After an error of the ring, the chain stays open for the next attempt.
+    /// Adds a delta if anything has changed. After an error of the ring, the chain stays open for the next
+    /// attempt.
     #[expect(clippy::result_large_err, reason = "it returns once for each delta")]
     async fn extend(&mut self, mut chain: OpenChain, task: ChainTask) -> Result<OpenChain, Unsaved> {
         let Schedule { api, settings } = *self.schedule;

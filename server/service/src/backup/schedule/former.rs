@@ -63,7 +63,8 @@ impl FormerBackups {
         }
     }
 
-    /// Follows up at the node that has created the ring: says why the ring is closed, or opens it if there is nothing to restore.
+    /// Follows up at the node that has created the ring: says why the ring is closed, or opens it if there is
+    /// nothing to restore.
     pub async fn settle(self, api: Api) {
         let Some(settings) = &api.info.settings.backup else { return };
         let (destination, mut worker) = (&settings.location, Worker::new(STUCK_AFTER));

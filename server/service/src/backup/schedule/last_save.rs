@@ -14,7 +14,8 @@ use destination::storage::unusable;
 use errors::Diagnostic;
 use store::Key;
 
-/// The writes that end the turns for deltas and full backups, and the chain. The next backup is a base, and is due at once.
+/// The writes that end the turns for deltas and full backups, and the chain. The next backup is a base, and
+/// is due at once.
 pub(in crate::backup) fn pausing_writes(records: &RingRecords) -> Vec<RecordWrite> {
     vec![ScheduleRecord::read(records).paused().to_write(), ChainRecord::read(records).paused().to_write()]
 }
@@ -45,7 +46,8 @@ impl Api {
             && view.unsaved().is_some_and(|unsaved| unsaved < UNSAVED_MAX)
     }
 
-    /// Returns the name of a file in the destination that has every write which was acknowledged before this call.
+    /// Returns the name of a file in the destination that has every write which was acknowledged before this
+    /// call.
     pub(in crate::backup) async fn save_all_writes(
         &self,
         settings: &BackupSettings,

@@ -103,7 +103,8 @@ impl ChainTask {
         let tip = appended.map_err(|error| delta.error.unwrap_or(error))?;
         let written = self.api.administration.backups.signs.announce(self.ring, tip.id, tip.end.time_ms());
         if stop::last_request(&self.api) > self.claim.answered {
-            // This may be the ring's last delta. Without its sign, a standby would find it only a minute later.
+            // This may be the ring's last delta. Without its sign, a standby would find it only a minute
+            // later.
             _ = written.recv_timeout(LAST_SIGN_WAIT);
         }
         Ok(OpenChain { unchanged_at: CutPosition(tip.end.position().to_vec()), tip, ..chain })

@@ -117,7 +117,8 @@ impl Schedule<'_> {
         }
     }
 
-    /// A chain whose turn would come after more than a day is replaced, or read again by the daily attempt, before that.
+    /// A chain whose turn would come after more than a day is replaced, or read again by the daily attempt,
+    /// before that.
     async fn reread_periodically(&self) {
         let (mut worker, proof) = (Worker::default(), &self.api.administration.backups.proof);
         let mut periods = 0_u64;

@@ -24,7 +24,8 @@ pub(in crate::backup) fn sentence(error: &Diagnostic) -> String {
     format!("{}: {}; {}", error.message, error.cause, error.fix).chars().take(SENTENCE_CHARS_MAX).collect()
 }
 
-/// The latest attempt, the last success and the last failure. Times are Unix times by the clock of the node that wrote them.
+/// The latest attempt, the last success and the last failure. Times are Unix times by the clock of the node
+/// that wrote them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ScheduleRecord {
@@ -90,14 +91,16 @@ impl LastSuccess {
         BackupName::parse(&self.name).map(|name| name.sequence)
     }
 
-    /// How long before its end the backup had all writes. A base that was only read again says nothing about that.
+    /// How long before its end the backup had all writes. A base that was only read again says nothing about
+    /// that.
     pub(super) fn lag(&self) -> Option<Duration> {
         (self.base.is_empty() || !self.is_unchanged).then(|| Duration::from_millis(self.duration_ms))
     }
 }
 
 impl ScheduleRecord {
-    /// How long after the last write of this record `node` claims the next attempt. A node keeps its turn until it fails.
+    /// How long after the last write of this record `node` claims the next attempt. A node keeps its turn
+    /// until it fails.
     ///
     /// `interval` applies after a success.
     pub(super) fn wait(
@@ -149,7 +152,8 @@ impl ScheduleRecord {
         }
     }
 
-    /// Whether a salvage may have set the records of the backups back, given the present recovery id of their partition.
+    /// Whether a salvage may have set the records of the backups back, given the present recovery id of their
+    /// partition.
     pub(super) fn is_from_before_salvage(&self, recovery_id: u64) -> bool {
         self.recovery_id.map_or(self.success.is_none() && recovery_id > 0, |known| known != recovery_id)
     }

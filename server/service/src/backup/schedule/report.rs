@@ -196,7 +196,8 @@ impl ScheduleView {
 }
 
 impl Api {
-    /// Only a node with `--backup-to` has these findings, so they end when the setting is removed from all nodes.
+    /// Only a node with `--backup-to` has these findings, so they end when the setting is removed from all
+    /// nodes.
     pub(crate) fn own_backup_findings(&self) -> BackupFindings {
         let Some(settings) = &self.info.settings.backup else { return BackupFindings::default() };
         let view = &self.administration.backups;

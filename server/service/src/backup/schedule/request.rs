@@ -61,7 +61,8 @@ impl Requests {
 }
 
 impl Api {
-    /// Saves the ring to this node's `--backup-to`. The stream ends with an error, or with the only message that names a file.
+    /// Saves the ring to this node's `--backup-to`. The stream ends with an error, or with the only message
+    /// that names a file.
     pub async fn save_backup(
         &self,
         request: SaveBackupRequest,

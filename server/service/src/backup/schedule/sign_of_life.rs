@@ -43,7 +43,8 @@ pub(super) struct Signs {
 }
 
 impl Signs {
-    /// Has the sign of a new link written. The channel closes when that has ended, or a later sign has replaced it.
+    /// Has the sign of a new link written. The channel closes when that has ended, or a later sign has
+    /// replaced it.
     pub(super) fn announce(&self, ring: RingId, link: LinkId, time_ms: u64) -> Receiver<()> {
         let (waiter, ended) = mpsc::channel();
         *self.latest.lock() = Some(DueSign { ring, link, time_ms, _waiter: Some(waiter) });
@@ -122,8 +123,8 @@ impl Schedule<'_> {
         }
     }
 
-    /// Waits until this node holds the turn, and either `renew_at` has passed or the ring has recorded a link after the
-    /// `written` one, such as a new base.
+    /// Waits until this node holds the turn, and either `renew_at` has passed or the ring has recorded a link
+    /// after the `written` one, such as a new base.
     async fn recorded_sign(&self, written: Option<LinkId>, renew_at: Instant) -> DueSign {
         let place = |link: LinkId| (link.sequence(), link.number());
         loop {

@@ -34,11 +34,12 @@ use tracing::{info, warn};
 
 /// Only its revision matters.
 pub(super) const REQUEST_KEY: &[u8] = b"backup/stop";
-/// A mark's key ends with the id of its node. Its value is empty, or `CLOSED` once the node acknowledges no more writes.
+/// A mark's key ends with the id of its node. Its value is empty, or `CLOSED` once the node acknowledges no
+/// more writes.
 const MARK_PREFIX: &str = "backup/stopping/";
 const CLOSED: &[u8] = b"closed";
-/// How long saving may delay a stop that loses no data. Docker allows ten seconds, of which a node with peers needs most for its
-/// handover.
+/// How long saving may delay a stop that loses no data. Docker allows ten seconds, of which a node with peers
+/// needs most for its handover.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(4);
 const LONE_SAVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the last nodes wait for those that stopped just before them, and have yet to close.
@@ -108,7 +109,8 @@ fn has_new_backup(before: &ScheduleRecord, now: &ScheduleRecord) -> bool {
 }
 
 impl Api {
-    /// Has the ring save its writes, logs how far that got, and leaves the turn for deltas to the other nodes for good.
+    /// Has the ring save its writes, logs how far that got, and leaves the turn for deltas to the other nodes
+    /// for good.
     pub async fn save_before_stop(&self) -> LastWrites {
         let Some(settings) = &self.info.settings.backup else { return LastWrites::Settled };
         let (view, mut last_writes) = (&self.administration.backups, LastWrites::Settled);
@@ -251,8 +253,8 @@ impl Api {
         self.write_mark(own, CLOSED).await
     }
 
-    /// Runs beside the handover. If all others stop after this node has written its mark, it closes too, so that their last
-    /// backup has the writes that it has acknowledged.
+    /// Runs beside the handover. If all others stop after this node has written its mark, it closes too, so
+    /// that their last backup has the writes that it has acknowledged.
     pub async fn close_when_last(&self) {
         let Ok(own) = self.node_status().await.map(|status| status.node.id) else { return };
         let records = self.ring_collection.copy().unwrap_or_default();

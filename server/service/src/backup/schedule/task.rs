@@ -75,7 +75,8 @@ impl Task {
 
     /// The number of the first attempt after a salvage, which goes on after the numbers in the destination.
     ///
-    /// The ring would otherwise take its own backups for those of a copy. A real copy is still found, when it next saves.
+    /// The ring would otherwise take its own backups for those of a copy. A real copy is still found, when it
+    /// next saves.
     fn sequence_after_salvage(&self, storage: &dyn Storage, runtime: &Handle) -> Result<u64, Diagnostic> {
         let (claimed, last) = (self.record.sequence, last_sequence(storage, self.ring)?);
         if last < claimed {
@@ -104,7 +105,8 @@ impl Task {
         let recovery_id = self.recovery_id(runtime)?;
         let is_salvaged = self.record.is_from_before_salvage(recovery_id);
         self.tenure.mark_beginning(&*storage)?;
-        // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
+        // An interrupted attempt may still publish its file, which would then look foreign unless a later one
+        // is recorded.
         if let (FullBackup::CheckBase(base), Occasion::Schedule, 0) = (kind, occasion, self.record.failures)
             && !is_salvaged
         {
@@ -133,7 +135,8 @@ impl Task {
             true => job.run_base(&source).map(|(end, base)| (end, Some(base)))?,
             false => (job.run(&source)?, None),
         };
-        // A second marker would hide that a directory is not shared or not mounted. In a bucket, the first may have expired.
+        // A second marker would hide that a directory is not shared or not mounted. In a bucket, the first
+        // may have expired.
         if (previous.is_none() || matches!(self.location, Location::S3 { .. }))
             && !self.has_marker(&*storage)?
         {

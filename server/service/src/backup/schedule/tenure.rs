@@ -53,8 +53,8 @@ impl Api {
         self.ring_collection.write(&self.collections, vec![write]).await.map(drop)
     }
 
-    /// Marks the beginning of a tenure in this node's destination, if it has one. It also marks its `end`, given its last file and
-    /// the successor that has caused it.
+    /// Marks the beginning of a tenure in this node's destination, if it has one. It also marks its `end`,
+    /// given its last file and the successor that has caused it.
     pub(in crate::backup) async fn mark_tenure(
         &self,
         worker: &mut Worker,

@@ -24,7 +24,8 @@ use errors::text::shell_word;
 use ring::RingId;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A destination that takes longer for its first answer counts as silent. That leaves time to end the promotion within one call.
+/// A destination that takes longer for its first answer counts as silent. That leaves time to end the
+/// promotion within one call.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// The limit once it has answered. A slow link needs it, the more so while the follower's download fills it.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -176,7 +177,8 @@ impl Api {
         Ok(caught_up)
     }
 
-    /// Returns why the standby does not reach the target, or `None` when it has. Unless that `is_required`, a later point will do.
+    /// Returns why the standby does not reach the target, or `None` when it has. Unless that `is_required`, a
+    /// later point will do.
     async fn await_follower(
         &self,
         wanted: &Wanted,

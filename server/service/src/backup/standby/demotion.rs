@@ -183,7 +183,8 @@ impl Api {
         successor: Option<Tenure>,
     ) -> Result<(), Diagnostic> {
         self.check_demotable(record.as_ref()).await?;
-        // The inspection also shows that every partition has a quorum, without which the ring could not be saved.
+        // The inspection also shows that every partition has a quorum, without which the ring could not be
+        // saved.
         let reply = self.ask_standby(StandbyRequest::Inspect).await?;
         let StandbyReply::States { states, .. } = reply else { return Err(unexpected_reply(reply)) };
         if states.iter().any(RestoreState::is_closed) {
@@ -285,7 +286,8 @@ impl Api {
                     if demotion.successor.is_some() { DemotionStep::Replaced } else { DemotionStep::Saving };
                 Ok(Some(Demotion { step, ..demotion }))
             }
-            // The destination of a replaced ring may be lost. The operator then gives up its last writes by removing the setting.
+            // The destination of a replaced ring may be lost. The operator then gives up its last writes by
+            // removing the setting.
             DemotionStep::Saving | DemotionStep::Marking
                 if settings.is_err() && demotion.successor.is_some() =>
             {

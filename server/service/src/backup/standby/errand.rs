@@ -45,7 +45,8 @@ async fn unattended<T>(outcome: &watch::Sender<T>) {
 }
 
 impl<R: PartialEq, T: Clone + Send + Sync + 'static> Errand<R, T> {
-    /// Starts `work` unless this request is being worked on, and waits for at most `patience`. `name` is a noun for the error.
+    /// Starts `work` unless this request is being worked on, and waits for at most `patience`. `name` is a
+    /// noun for the error.
     pub(super) async fn attend(
         &self,
         name: &str,

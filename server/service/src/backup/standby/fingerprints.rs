@@ -53,7 +53,8 @@ impl Fingerprints {
         Fingerprint([of_name, of_both >> 32, of_both].map(low_half)).unmarked()
     }
 
-    /// It leaves out when a key expires, because each backup measures that again. A new TTL has a new version.
+    /// It leaves out when a key expires, because each backup measures that again. A new TTL has a new
+    /// version.
     pub(super) fn of_entry(&self, entry: &BackupEntry) -> Fingerprint {
         match entry {
             BackupEntry::Key { key, value, version, ttl_ms } => {

@@ -34,7 +34,8 @@ use tracing::{debug, info, warn};
 
 /// The records that each point replaces.
 const REPLACED_PREFIXES: [&[u8]; 3] = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX, HISTORY_PREFIX];
-/// The standby looks for a new link so many times in each of the source's intervals, and at least with the next pause.
+/// The standby looks for a new link so many times in each of the source's intervals, and at least with the
+/// next pause.
 const POLLS_PER_INTERVAL: u32 = 2;
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(4);
 const SLEEP_SLICE: Duration = Duration::from_millis(100);
@@ -42,7 +43,8 @@ const SLEEP_SLICE: Duration = Duration::from_millis(100);
 const URGENT_PAUSE: Duration = Duration::from_millis(500);
 /// A promotion that has not renewed its request for this long has ended.
 const WANTED_TTL: Duration = Duration::from_secs(10);
-/// While the sign of life shows nothing new, the destination is listed this rarely. A listing costs as much as a dozen reads.
+/// While the sign of life shows nothing new, the destination is listed this rarely. A listing costs as much
+/// as a dozen reads.
 const LISTING_INTERVAL: Duration = Duration::from_hours(1);
 /// How often an idle standby checks that no partition was lost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -172,7 +174,8 @@ impl<'a> Follower<'a> {
         pause.clamp(SLEEP_SLICE, POLL_PAUSE_MAX)
     }
 
-    /// Moves on by one point, if there is one. Returns the pause before the next round, or `None` once a promotion has begun.
+    /// Moves on by one point, if there is one. Returns the pause before the next round, or `None` once a
+    /// promotion has begun.
     fn take_round(&mut self) -> Result<Option<Duration>, Diagnostic> {
         let (record, records) = self.ring.call(|api| async move { StandbyRecord::sync(&api).await })?;
         let record = record.unwrap_or_default();
@@ -182,7 +185,8 @@ impl<'a> Follower<'a> {
         self.note_wanted(&records)?;
         let round = self.check_partitions(record, records)?;
         if round.held.is_none() && round.record.point.is_some() {
-            // The status must not show a point that is lost, even if the destination is gone too. The next may be older.
+            // The status must not show a point that is lost, even if the destination is gone too. The next
+            // may be older.
             self.note(|progress| progress.current_ms = 0);
             let (record, read) = (StandbyRecord { point: None, ..round.record }, round.records);
             self.ring.call(move |api| async move { record.replace(&api, &read, Vec::new()).await })?;
@@ -254,7 +258,8 @@ impl<'a> Follower<'a> {
         self.wanted.as_ref().is_some_and(|wanted| wanted.file.is_some())
     }
 
-    /// Fails during a fork, and until a new base has ended it. The record remembers it for a promotion without the destination.
+    /// Fails during a fork, and until a new base has ended it. The record remembers it for a promotion
+    /// without the destination.
     fn stop_at_fork(&self, source: &Source, newest: &Newest, round: &Round) -> Result<(), Diagnostic> {
         let base = &newest.links[0].name;
         let Some(held) = &round.held else { return newest.fork.clone().map_or(Ok(()), Err) };
@@ -377,7 +382,8 @@ impl<'a> Follower<'a> {
         Ok(Some(newest.links[last].name.clone()))
     }
 
-    /// Loads the point of this link. If its chain is broken, the standby takes the last whole point before it returns the error.
+    /// Loads the point of this link. If its chain is broken, the standby takes the last whole point before it
+    /// returns the error.
     fn load_newest_whole(
         &mut self,
         source: &Source,
@@ -442,7 +448,8 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Applies the delta with this number to the point that has this header. Returns false if the standby's data does not fit it.
+    /// Applies the delta with this number to the point that has this header. Returns false if the standby's
+    /// data does not fit it.
     fn apply_delta(
         &mut self,
         source: &Source,
@@ -521,7 +528,8 @@ impl<'a> Follower<'a> {
         Ok(stage)
     }
 
-    /// Makes a stage the standby's point, together with the source's records if they have changed, and applies it.
+    /// Makes a stage the standby's point, together with the source's records if they have changed, and
+    /// applies it.
     fn commit(
         &mut self,
         stage: u64,
@@ -599,8 +607,8 @@ fn changed_records(
     Ok(Some(records))
 }
 
-/// The writes that give the standby exactly the saved users, roles, indexes and rules. Also returns whether those users lack the mark of
-/// feature level 7.
+/// The writes that give the standby exactly the saved users, roles, indexes and rules. Also returns whether
+/// those users lack the mark of feature level 7.
 fn replacing_writes(current: &RingRecords, field: Bytes) -> Result<(Vec<RecordWrite>, bool), FileError> {
     let saved =
         ring_records::decode(field).map(|record| record.map(|record| (Key::new(&record.key), record.value)));

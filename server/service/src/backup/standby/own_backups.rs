@@ -12,7 +12,8 @@ use destination::listing::Listing;
 use errors::Diagnostic;
 use errors::text::shell_word;
 
-/// Fails unless `newest` is later than what this site has saved. `own` is the tenure of a demoted ring. It blocks.
+/// Fails unless `newest` is later than what this site has saved. `own` is the tenure of a demoted ring. It
+/// blocks.
 pub(super) fn check(
     api: &Api,
     settings: &StandbySettings,

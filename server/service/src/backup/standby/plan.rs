@@ -11,7 +11,8 @@ use destination::points::StoredLink;
 use errors::Diagnostic;
 use messages::chain::ChainPosition;
 
-/// The search for the last link before the standby's point reads so many headers. A comparison of all data is always right too.
+/// The search for the last link before the standby's point reads so many headers. A comparison of all data is
+/// always right too.
 const HEADERS_MAX: usize = 32;
 
 /// The numbers are those of the newest point's links.

@@ -65,7 +65,8 @@ impl Api {
         Ok(v1::PromoteResponse { shortfall: caught_up.shortfall, ..done })
     }
 
-    /// Without `asked`, it only finishes a promotion that has begun. That also has the point which the operator has named.
+    /// Without `asked`, it only finishes a promotion that has begun. That also has the point which the
+    /// operator has named.
     pub(super) async fn complete_promotion(
         &self,
         asked: Option<(&CaughtUp, &str)>,
@@ -154,7 +155,8 @@ impl Api {
         let promote =
             StandbyStep::Promote { first_version: first_version(point.version_max, now_ms), now_ms };
         if self.take_standby_step(point.stage, promote.clone()).await? > 0 {
-            // A salvage since the last step has emptied a partition, as it could in any open ring, or has set it back.
+            // A salvage since the last step has emptied a partition, as it could in any open ring, or has set
+            // it back.
             self.take_standby_step(point.stage, StandbyStep::Apply).await?;
             self.take_standby_step(point.stage, promote).await?;
             let reply = self.ask_standby(StandbyRequest::Inspect).await?;

@@ -6,7 +6,8 @@ use crate::ring_collection::{RecordWrite, RingRecords};
 use serde::{Deserialize, Serialize};
 use store::Key;
 
-/// Asks the node that follows the source to list the destination at once. A promotion renews it while it waits.
+/// Asks the node that follows the source to list the destination at once. A promotion renews it while it
+/// waits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Wanted {
     /// It tells two requests apart.

@@ -150,8 +150,8 @@ impl Api {
         })
     }
 
-    /// Whether this node was meant for a standby, but has joined an ordinary ring. That may have `--standby-of` too, but
-    /// only for the day when a ring at another destination follows it.
+    /// Whether this node was meant for a standby, but has joined an ordinary ring. That may have
+    /// `--standby-of` too, but only for the day when a ring at another destination follows it.
     pub(super) fn has_joined_by_mistake(&self, status: &NodeStatus, records: &RingRecords) -> bool {
         let settings = &self.info.settings;
         let Some(standby) = &settings.standby else { return false };

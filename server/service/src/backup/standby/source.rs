@@ -42,7 +42,8 @@ pub(super) struct Choice {
     pub(super) line: Option<RingId>,
     /// The one with this name, whatever the other fields say.
     pub(super) file: Option<String>,
-    /// Whether a successor counts at once. Otherwise `line` is left only when that ring has been silent for a while.
+    /// Whether a successor counts at once. Otherwise `line` is left only when that ring has been silent for a
+    /// while.
     pub(super) is_urgent: bool,
 }
 
@@ -91,7 +92,8 @@ pub(super) fn silence_max(sign: &SignOfLife) -> Duration {
     sign.interval.saturating_mul(INTERVALS_PER_RENEWAL + 2)
 }
 
-/// The points that a standby follows. The deltas never follow a manual backup, so one would only cost two comparisons of all data.
+/// The points that a standby follows. The deltas never follow a manual backup, so one would only cost two
+/// comparisons of all data.
 fn followed(points: &Points) -> Vec<&StoredBackup> {
     let is_scheduled =
         |point: &StoredBackup| is_delta(&point.name) || BackupName::parse(&point.name).is_some();
@@ -159,7 +161,8 @@ impl Source {
         Ok(newest)
     }
 
-    /// Whether `other` is of a successor of a ring that has gone on beside it, up to its point `last` or later.
+    /// Whether `other` is of a successor of a ring that has gone on beside it, up to its point `last` or
+    /// later.
     fn is_rival(&self, lines: &Lines, last: &StoredBackup, other: &StoredBackup) -> bool {
         let since_ms = lines.tenure_of(other).since_ms;
         since_ms > lines.tenure_of(last).since_ms && active_ms(&*self.storage, last) > since_ms
@@ -179,7 +182,8 @@ impl Source {
         let heads =
             lines.heads(all.iter().copied().filter(is_admitted), |point| active_ms(&*self.storage, point));
         let present = choice.line.and_then(|ring| lines.newest(&of_ring(all, ring))).filter(is_admitted);
-        // A ring may have been restored for a test, beside a source that is idle. Only its next sign of life would show that.
+        // A ring may have been restored for a test, beside a source that is idle. Only its next sign of life
+        // would show that.
         let may_run = |point: &StoredBackup| {
             let sign = SignOfLife::read(&*self.storage, point.ring);
             let age = |sign: &SignOfLife| Duration::from_millis(now_ms().saturating_sub(sign.time_ms));
@@ -239,7 +243,8 @@ impl Source {
         Ok(Newest::new(&points, listing.lines(), &of_ring(&all, last.ring), last))
     }
 
-    /// Whether the ring says that it has not changed since a link, which another copy of it has continued meanwhile.
+    /// Whether the ring says that it has not changed since a link, which another copy of it has continued
+    /// meanwhile.
     fn has_quiet_original(&self, newest: &Newest) -> bool {
         let Some(sign) = SignOfLife::read(&*self.storage, newest.ring) else { return false };
         let next = newest.links.iter().skip_while(|link| link.name != sign.link).nth(1);

@@ -22,7 +22,8 @@ use store::standby::{EXPIRY_MARK, StagedChange, StandbyStep};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Changes are sent together up to this size. Each counts at least the second, because a replica's work depends on their number.
+/// Changes are sent together up to this size. Each counts at least the second, because a replica's work
+/// depends on their number.
 const BATCH_BYTES: usize = 2 << 20;
 const CHANGE_BYTES_MIN: usize = 128;
 const SENT_BATCHES_MAX: usize = 2;
@@ -39,7 +40,8 @@ pub(super) struct RingAccess<'a> {
 }
 
 impl RingAccess<'_> {
-    /// Runs on the runtime, because a timer that is polled on this thread would panic if the runtime shut down meanwhile.
+    /// Runs on the runtime, because a timer that is polled on this thread would panic if the runtime shut
+    /// down meanwhile.
     fn start<T, F>(&self, work: impl FnOnce(Api) -> F) -> JoinHandle<Result<T, Diagnostic>>
     where
         T: Send + 'static,
@@ -268,7 +270,8 @@ impl<'a> Stage<'a> {
         self.send(1)
     }
 
-    /// Stages a delta of a ring with these partitions. Returns false if it keeps an entry that the standby lacks.
+    /// Stages a delta of a ring with these partitions. Returns false if it keeps an entry that the standby
+    /// lacks.
     pub(super) fn add_delta(
         &mut self,
         reader: &mut Reader<'_>,

@@ -15,7 +15,8 @@ pub(super) struct NetChange {
     /// In the order of each key's first event.
     events: Vec<KeyEvent>,
     places: BTreeMap<Key, usize>,
-    /// The keys that another revision has changed after their first event, each with its latest known revision.
+    /// The keys that another revision has changed after their first event, each with its latest known
+    /// revision.
     interrupted: BTreeMap<Key, u64>,
 }
 
@@ -28,8 +29,8 @@ impl NetChange {
         self.events.is_empty()
     }
 
-    /// Takes the events of the next revision to undo. Returns those of new keys, which need their previous values and then
-    /// [`NetChange::add`], and the bytes by which the values of the other keys have grown.
+    /// Takes the events of the next revision to undo. Returns those of new keys, which need their previous
+    /// values and then [`NetChange::add`], and the bytes by which the values of the other keys have grown.
     pub(super) fn merge(&mut self, events: Vec<KeyEvent>) -> (Vec<KeyEvent>, isize) {
         let (mut new, mut growth) = (Vec::new(), 0);
         for event in events {

@@ -10,7 +10,8 @@ use store::collection::{
 };
 use store::{Key, LeaseId};
 
-/// An upper bound of what a comparison, a write and their transaction add to an edit, beyond their keys and the value.
+/// An upper bound of what a comparison, a write and their transaction add to an edit, beyond their keys and
+/// the value.
 const STEP_BYTES: usize = 64;
 /// The size of each edit of an undo that needs several.
 const PART_BYTES: usize = 4 << 20;
@@ -188,7 +189,8 @@ impl Plan {
         }
     }
 
-    /// Takes the keys that were changed between the revisions to undo. They have changed, whatever their values are now.
+    /// Takes the keys that were changed between the revisions to undo. They have changed, whatever their
+    /// values are now.
     pub(super) fn observe_interrupted(&mut self, keys: BTreeMap<Key, u64>) {
         for (key, revision) in keys {
             if self.records_beside(&key).iter().any(|record| self.pending.contains_key(record)) {
@@ -209,7 +211,8 @@ impl Plan {
         keys
     }
 
-    /// The size of the edits: unlimited if one edit of `edit_bytes_max` holds the whole undo, and may change that many keys.
+    /// The size of the edits: unlimited if one edit of `edit_bytes_max` holds the whole undo, and may change
+    /// that many keys.
     pub(super) fn part_bytes(&self, edit_bytes_max: usize) -> usize {
         let has_few_keys = ring::to_u64(self.pending.len()) < KEYS_MAX;
         if has_few_keys && self.pending().map(Step::size_bytes).sum::<usize>() <= edit_bytes_max {
@@ -228,7 +231,8 @@ impl Plan {
 
     /// The keys of the next edit. The last may exceed the size.
     ///
-    /// A small remainder joins the edit before it, because a collection that was at its quota would refuse a further edit.
+    /// A small remainder joins the edit before it, because a collection that was at its quota would refuse a
+    /// further edit.
     pub(super) fn next_part(&self, part_bytes: usize) -> Option<Part> {
         let all_bytes: usize = self.pending().map(Step::size_bytes).sum();
         let (mut part, mut bytes, mut last_owner) = (Part::new(), 0, None);
@@ -259,7 +263,8 @@ impl Plan {
         Txn { success, ..Txn::default() }
     }
 
-    /// Records that a key was written, or had changed. Drops the values that are too large for the response, and returns their size.
+    /// Records that a key was written, or had changed. Drops the values that are too large for the response,
+    /// and returns their size.
     pub(super) fn complete(&mut self, places: &[usize], is_written: bool) -> usize {
         let mut freed = 0;
         for place in places {

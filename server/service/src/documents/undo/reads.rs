@@ -10,11 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{KeyEvent, KeyRange, PageBudget, RangeEnd, RangeQuery};
 use store::{Key, StoreError};
 
-/// Up to this many keys are looked up, a few at a time. For more, reading all later changes takes fewer requests.
+/// Up to this many keys are looked up, a few at a time. For more, reading all later changes takes fewer
+/// requests.
 const LOOKUPS_MAX: usize = 128;
 const LOOKUPS_AT_ONCE: usize = 4;
 
-/// The first revisions after one that is not the latest. The events of a large revision lack their previous values.
+/// The first revisions after one that is not the latest. The events of a large revision lack their previous
+/// values.
 pub(super) async fn revisions_after(
     node: &Collections,
     name: &Key,
@@ -48,7 +50,8 @@ pub(super) async fn first_joint(
     Ok(None)
 }
 
-/// Adds the missing previous values. All are read before the first write, which may cause them to be compacted.
+/// Adds the missing previous values. All are read before the first write, which may cause them to be
+/// compacted.
 pub(super) async fn add_previous(
     node: &Collections,
     name: &Key,

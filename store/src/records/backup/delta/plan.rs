@@ -33,8 +33,8 @@ enum LogProgress {
 }
 
 impl LogProgress {
-    /// Passes the further changes up to the entry `end` to `take`. Breaks if the work for that fills `page`, the reply that is
-    /// being built. Continues once this log is finished, either completely or with a gap.
+    /// Passes the further changes up to the entry `end` to `take`. Breaks if the work for that fills `page`,
+    /// the reply that is being built. Continues once this log is finished, either completely or with a gap.
     fn advance<T>(
         &mut self,
         log: &IndexedLog<T>,
@@ -50,8 +50,8 @@ impl LogProgress {
         }
         let mut reached = start;
         for (index, change) in log.after(start).take_while(|(index, _)| *index <= end) {
-            // Progress is kept as a log index, so a page can end only between two entries. It takes at least one entry, so that
-            // the delta advances.
+            // Progress is kept as a log index, so a page can end only between two entries. It takes at least
+            // one entry, so that the delta advances.
             let is_between_entries = start < reached && reached < *index;
             if page.is_full() && is_between_entries {
                 *self = LogProgress::After(reached);
@@ -89,7 +89,8 @@ impl DeltaPlan {
         self.collections == LogProgress::Gap
     }
 
-    /// Whether the delta has to include a collection's quota and all its leases, instead of only the leases that have changed.
+    /// Whether the delta has to include a collection's quota and all its leases, instead of only the leases
+    /// that have changed.
     pub(super) fn restates(&self, name: &Key) -> bool {
         self.lists_collections() || self.replaced.contains(name)
     }
@@ -100,9 +101,9 @@ impl DeltaPlan {
 }
 
 impl Records {
-    /// Continues to read the change log for the pin at `pin_position` in `pins`. It adds no changes to `page`, but counts its
-    /// work there, and breaks if that fills the page. Returns `None` if the pin was not made for a chain of incremental
-    /// backups, or if it already serves a delta from another mark.
+    /// Continues to read the change log for the pin at `pin_position` in `pins`. It adds no changes to
+    /// `page`, but counts its work there, and breaks if that fills the page. Returns `None` if the pin was
+    /// not made for a chain of incremental backups, or if it already serves a delta from another mark.
     pub(super) fn plan_delta(
         &mut self,
         pin_position: usize,
@@ -111,15 +112,16 @@ impl Records {
     ) -> Option<ControlFlow<()>> {
         let Records { pins, change_log, records, collections, .. } = self;
         let pin = &mut pins[pin_position];
-        // `link` is the extra state of a pin that was made for a chain. It keeps the plan from one call to the next.
+        // `link` is the extra state of a pin that was made for a chain. It keeps the plan from one call to
+        // the next.
         let link = pin.link.as_mut()?;
         let start = LogProgress::After(since.index);
         let end = pin.summary.index;
         if link.plan.as_ref().is_some_and(|plan| plan.since != since) {
             return None;
         }
-        // The log of plain keys is needed only for removals, since writes are found by their versions. `link.removed` is the
-        // version of the last removal.
+        // The log of plain keys is needed only for removals, since writes are found by their versions.
+        // `link.removed` is the version of the last removal.
         let keys = if link.removed > since.version { start } else { LogProgress::Complete };
         let mut plan = link.plan.take().unwrap_or(DeltaPlan {
             since,
@@ -127,8 +129,8 @@ impl Records {
             collections: start,
             replaced: BTreeSet::new(),
         });
-        // The closures below read the live state, although they need the pinned one. That is safe: if an entry has changed
-        // since the pin, it is saved already, and `save` then does nothing.
+        // The closures below read the live state, although they need the pinned one. That is safe: if an
+        // entry has changed since the pin, it is saved already, and `save` then does nothing.
         let mut flow = plan.keys.advance(change_log.keys(), end, page, |key| {
             if records.get(key).is_none() {
                 pin.save(BackupPosition::Key(key.clone()), None);

@@ -1,4 +1,5 @@
-//! A copy that follows the deltas must equal a full read of each pin, whatever is written between their pages.
+//! A copy that follows the deltas must equal a full read of each pin, whatever is written between their
+//! pages.
 
 use crate::admin::AdminStep;
 use crate::backup::{BackupEntry, BackupPosition, PinId};

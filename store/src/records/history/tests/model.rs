@@ -1,4 +1,5 @@
-//! Random logs: a consumer that applies the events has the state, and a replica from a snapshot has the same events.
+//! Random logs: a consumer that applies the events has the state, and a replica from a snapshot has the same
+//! events.
 
 use super::{administer, put_for, set_rules};
 use crate::admin::AdminStep;
@@ -105,7 +106,8 @@ fn checked_events(log: &TestLog, mut copy: State) -> Vec<Event> {
     events
 }
 
-/// Checks that each queue has exactly the recorded events of each key after that key's floor, and refuses earlier positions.
+/// Checks that each queue has exactly the recorded events of each key after that key's floor, and refuses
+/// earlier positions.
 fn check_queues(records: &Records, recorded: &[Event]) {
     for queue in records.history().queues() {
         let scope = |event: &Event| if event.key == key("c") { Scope::Collections } else { Scope::Keys };

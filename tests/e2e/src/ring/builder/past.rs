@@ -1,7 +1,9 @@
-//! Gives a ring a past before its test begins, because what works in a new ring can fail with large revisions or replayed state.
+//! Gives a ring a past before its test begins, because what works in a new ring can fail with large revisions
+//! or replayed state.
 //!
-//! Durable nodes without the test's settings go through that past at the ring's addresses, and delete their keys again. The test's
-//! own nodes then start from their data directories. So the ring is durable and has no keys, whatever TLS or login it requires.
+//! Durable nodes without the test's settings go through that past at the ring's addresses, and delete their
+//! keys again. The test's own nodes then start from their data directories. So the ring is durable and has no
+//! keys, whatever TLS or login it requires.
 
 use super::Builder;
 use crate::address::address;

@@ -27,7 +27,8 @@ pub(super) enum Action {
     ChangeLayout,
 }
 
-/// A fault that is aimed at a step. It may last longer than those of the nemesis, and occurs in every profile.
+/// A fault that is aimed at a step. It may last longer than those of the nemesis, and occurs in every
+/// profile.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SecondFault {
     Pause,

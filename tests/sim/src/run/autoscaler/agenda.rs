@@ -1,4 +1,5 @@
-//! Carries out one step of the autoscaler: starts, signals, second faults and changes of the layout, each at its time.
+//! Carries out one step of the autoscaler: starts, signals, second faults and changes of the layout, each at
+//! its time.
 
 use super::Autoscaler;
 use super::actions::{Action, SecondFault};
@@ -134,7 +135,8 @@ impl<M: Machine> Run<M> {
         }
     }
 
-    /// Whether a node is to stay, and every partition can bear its crash. A durable node returns with its votes.
+    /// Whether a node is to stay, and every partition can bear its crash. A durable node returns with its
+    /// votes.
     fn may_crash(&self, a: &Autoscaler, node: NodeRef) -> bool {
         let is_signal = |action: &Action| matches!(action, Action::Signal { node: n, .. } if *n == node);
         let stays = self.running_nodes().contains(&node)

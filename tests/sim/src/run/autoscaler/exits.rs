@@ -1,11 +1,11 @@
 //! Judges the exits of stopping nodes, from the state of all processes instead of the node's own view.
 //!
 //! Checks:
-//! 1. At an exit, each of the node's partitions has a quorum without it. Otherwise its timeout has expired, or too few
-//!    members could have relieved it. In a ring without room, a memory-only node may also leave a partition to its only
-//!    other member, which then has to regain the quorum.
-//! 2. A node exits by itself within its grace period, unless it is memory-only and a fault has blocked its handover. Without a recent fault, it exits within ten seconds once no
-//!    partition needs a stopping node.
+//! 1. At an exit, each of the node's partitions has a quorum without it. Otherwise its timeout has expired,
+//!    or too few members could have relieved it. In a ring without room, a memory-only node may also leave a
+//!    partition to its only other member, which then has to regain the quorum.
+//! 2. A node exits by itself within its grace period, unless it is memory-only and a fault has blocked its
+//!    handover. Without a recent fault, it exits within ten seconds once no partition needs a stopping node.
 
 use super::Autoscaler;
 use super::actions::{Action, Stopped};
@@ -27,7 +27,8 @@ const PROMPT_EXIT_TIME: Duration = Duration::from_secs(10);
 /// The manual lets memory-only nodes give up one after another in this last part of their timeout.
 const TURNS_TIME: Duration = Duration::from_secs(10);
 
-/// A node has noticed within this time that another one does not vote, with the slowest failure detector of any seed.
+/// A node has noticed within this time that another one does not vote, with the slowest failure detector of
+/// any seed.
 const DETECTION_TIME: Duration = Duration::from_secs(4);
 
 /// A node that has had its signal.
@@ -204,8 +205,8 @@ impl<M: Machine> Run<M> {
             return violated("handover", format!("{text}, and {abandoned:?} have no quorum\n{nodes}"));
         };
         self.cluster.coverage().count(excuse);
-        // A handover that has the time and the room must also succeed. Memory-only nodes need no room to keep a quorum,
-        // because a partition can drop one after another, unless it has a member that was killed.
+        // A handover that has the time and the room must also succeed. Memory-only nodes need no room to keep
+        // a quorum, because a partition can drop one after another, unless it has a member that was killed.
         let lacks_time = self.settings.profile != Profile::Steady;
         let lacks_room = a.plan.strain.is_short_of_memory() && (self.is_durable() || a.has_killed);
         if !(has_expired || shrinks) || lacks_time || lacks_room {
@@ -222,7 +223,8 @@ impl<M: Machine> Run<M> {
         {
             return Vec::new();
         }
-        // A cut does not affect the links of nodes that start later. The victim may be one, and is no longer among the processes.
+        // A cut does not affect the links of nodes that start later. The victim may be one, and is no longer
+        // among the processes.
         let last_start = self.cluster.processes().map(|p| p.started).chain([victim.started]).max();
         let is_silent = |during: &Range<Time>| {
             during.contains(&now)

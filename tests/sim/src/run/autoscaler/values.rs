@@ -20,7 +20,8 @@ fn put(key: &Key, value: &Value) -> Request {
 }
 
 impl<M: Machine> Run<M> {
-    /// Writes values to one partition after another, until the plan's number is reached or the ring is as full as planned.
+    /// Writes values to one partition after another, until the plan's number is reached or the ring is as
+    /// full as planned.
     pub(super) fn write_values(&mut self, a: &mut Autoscaler) -> Result<(), Violation> {
         let (partitions, mut refusals) = (self.settings.config.partitions, 0);
         for (n, id) in (0..a.plan.values).zip((0..partitions).map(PartitionId).cycle()) {

@@ -2,7 +2,8 @@
 //!
 //! All clients share the latest ones, and keep using them until a commit is denied.
 //!
-//! Invariant: each lease has a key that disappears exactly when the lease ends, so a watch shows the revision of that end.
+//! Invariant: each lease has a key that disappears exactly when the lease ends, so a watch shows the revision
+//! of that end.
 
 use super::edits::{delete, edit_request, has_revision, put};
 use super::{Next, PendingTx, TxClients};

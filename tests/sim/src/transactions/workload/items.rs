@@ -1,6 +1,7 @@
 //! A transaction's part in the collection.
 //!
-//! Programs write their steps alike for both kinds of keys. Those on the collection's keys become reads and an edit here.
+//! Programs write their steps alike for both kinds of keys. Those on the collection's keys become reads and
+//! an edit here.
 
 use super::edits::{delete, edit_request, has_revision, put};
 use super::holds::LeaseKind;
@@ -145,7 +146,8 @@ impl TxClients {
         }
     }
 
-    /// Commits a transaction of the collection alone as clients do for the service registry. That cannot be repeated.
+    /// Commits a transaction of the collection alone as clients do for the service registry. That cannot be
+    /// repeated.
     pub(super) fn commit_by_edit(&mut self, open: &mut PendingTx) -> Request {
         self.expect_revision(&open.txn);
         open.stage = Stage::Editing;

@@ -174,7 +174,8 @@ impl TxClients {
         self.on_outcome(open, response, at)
     }
 
-    /// Ends a commit whose outcome stays unknown. That is wrong if no id after its point can have been forgotten.
+    /// Ends a commit whose outcome stays unknown. That is wrong if no id after its point can have been
+    /// forgotten.
     fn on_forgotten(&mut self, open: PendingTx, known: KnownPoint, at: u64) -> Next {
         self.points.clear();
         self.late_commits += 1;

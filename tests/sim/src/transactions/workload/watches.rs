@@ -1,7 +1,7 @@
 //! A watcher of the collection, and reads of all its keys.
 //!
-//! A revision counts as a read-only transaction that ends when the watcher receives it. The watcher then reads a plain key
-//! of the same commit, so an old value there closes a cycle.
+//! A revision counts as a read-only transaction that ends when the watcher receives it. The watcher then
+//! reads a plain key of the same commit, so an old value there closes a cycle.
 
 use super::{Next, PendingTx, TxClients};
 use crate::collections::{SeenRange, WatchObservation};

@@ -1,4 +1,5 @@
-//! The bug that the toy stores of a run have. It is not a type parameter, which would compile the simulator once per bug.
+//! The bug that the toy stores of a run have. It is not a type parameter, which would compile the simulator
+//! once per bug.
 
 use sim::{Machine, Settings, SimOutcome, run};
 use std::cell::Cell;

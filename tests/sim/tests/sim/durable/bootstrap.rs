@@ -145,8 +145,8 @@ fn nodes_that_join_under_overload_get_all_replicas() {
     }
 }
 
-/// Host 1 creates a ring with host 2, which is slow to confirm that, and then replaces it by a ring with host 3.
-/// Returns with both rings running and out of contact.
+/// Host 1 creates a ring with host 2, which is slow to confirm that, and then replaces it by a ring with
+/// host 3. Returns with both rings running and out of contact.
 fn replace_a_ring_behind_its_founders_back(seed: u64) -> Hosts {
     let mut h = Hosts::with(seed, config());
     h.create_durable(1, &[1]).expect("the node starts");

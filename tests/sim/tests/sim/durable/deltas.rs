@@ -326,7 +326,8 @@ fn a_link_without_room_for_its_pins_is_refused_and_lets_snapshots_pass() {
     assert!(!has_pins(&h));
 }
 
-/// Keeps a write in flight at each host for 20 ms, and sends a request to host 2 meanwhile. Returns the longest write.
+/// Keeps a write in flight at each host for 20 ms, and sends a request to host 2 meanwhile. Returns the
+/// longest write.
 fn longest_write(h: &mut Hosts, nodes: u16, mut request: Option<Request>) -> Duration {
     let began = h.cluster.now();
     // Writers that ran in step would all meet the cut at the same point.

@@ -1,4 +1,5 @@
-//! Members that are far apart or behind a full link: timeouts allow for the round trip, and leaders stay near a quorum.
+//! Members that are far apart or behind a full link: timeouts allow for the round trip, and leaders stay near
+//! a quorum.
 
 use super::support::{ALL, assert_has_all, ring, write_keys};
 use core::time::Duration;

@@ -263,7 +263,8 @@ fn an_idle_ring_is_compared_without_a_log_entry() {
     assert_eq!((h.log(leader).last(), h.stats(leader).totals.partitions_verified), (last, verified + 1));
 }
 
-/// Corrupts a minority of the replicas, while clients write over a faulty network and durable nodes lose power.
+/// Corrupts a minority of the replicas, while clients write over a faulty network and durable nodes lose
+/// power.
 fn corrupt_a_minority(seed: u64) {
     let mut d = SimRng::new(seed, RngStream::Disks);
     let (nodes, is_durable) = (if d.chance(500) { 3 } else { 5 }, d.chance(500));

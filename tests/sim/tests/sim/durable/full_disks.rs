@@ -26,7 +26,8 @@ fn a_ring_restarts_and_serves_reads_wherever_the_log_stood_when_the_disks_were_f
         let keys = write_keys(&mut h, 1, &prefix, 60);
         (0..overwrites).for_each(|_| h.write(1, &keys[0]));
         fill_disks(&mut h);
-        // A member that restarts behind the leader's last checkpoint needs a snapshot, and this one would not fit.
+        // A member that restarts behind the leader's last checkpoint needs a snapshot, and this one would not
+        // fit.
         h.advance_ms(1000);
         h.cut_all_power();
         h.restart(&ALL);

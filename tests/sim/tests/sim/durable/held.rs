@@ -212,7 +212,8 @@ fn a_new_node_neither_joins_a_held_ring_nor_founds_another() {
     assert_has_all(&mut h, 4, &keys);
 }
 
-/// Cuts the power of some nodes after each number of events, from their start until all have stored the new level.
+/// Cuts the power of some nodes after each number of events, from their start until all have stored the new
+/// level.
 fn crash_at_every_step(stride: usize) {
     let mut phases = Vec::new();
     for (round, steps) in (0..).step_by(stride).enumerate() {

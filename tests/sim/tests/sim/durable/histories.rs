@@ -1,4 +1,5 @@
-//! Every replica has the same history through restarts and moves, and it gives way by age, by bytes and to live data.
+//! Every replica has the same history through restarts and moves, and it gives way by age, by bytes and to
+//! live data.
 //!
 //! The simulator compares the replicas' digests, which include their histories, at every index.
 

@@ -34,9 +34,9 @@ fn a_write_survives_a_power_cut_at_the_instant_of_its_acknowledgement() {
     assert_detects("batch-synced", "synced quorum", |h| cut_power_at_each_acknowledgement(h, 1));
 }
 
-/// Runs `workload` on a copy of the same ring for each disk operation of `host`, at which the power fails. The
-/// workload returns when the host is down. `check` gets its result once the whole ring has restarted. Returns the
-/// number of operations of an undisturbed run.
+/// Runs `workload` on a copy of the same ring for each disk operation of `host`, at which the power fails.
+/// The workload returns when the host is down. `check` gets its result once the whole ring has restarted.
+/// Returns the number of operations of an undisturbed run.
 fn cut_power_at_each_operation<T>(
     prepare: impl Fn() -> (Hosts, u16),
     workload: impl Fn(&mut Hosts, u16) -> T,

@@ -1,4 +1,5 @@
-//! `data recover` and `salvage` leave no partition of a shared log sealed, and name those that may have half of an entry.
+//! `data recover` and `salvage` leave no partition of a shared log sealed, and name those that may have half
+//! of an entry.
 
 use super::support::{ALL, assert_has_all, install_recovered, write_keys};
 use dht::{Config, Replay};

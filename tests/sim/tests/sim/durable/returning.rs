@@ -17,8 +17,8 @@ fn holds_replicas(h: &Hosts, id: NodeId) -> bool {
     h.cluster.memberships().values().any(|members| members.contains(id))
 }
 
-/// Ends the process of host 1, and at once starts one with an empty volume at `host`. It must not be ready while a partition
-/// still counts on the lost volume.
+/// Ends the process of host 1, and at once starts one with an empty volume at `host`. It must not be ready
+/// while a partition still counts on the lost volume.
 fn assert_ready_only_when_rebuilt(seed: u64, nodes: u16, signal: Signal, host: u16) {
     let all: Vec<u16> = (1..=nodes).collect();
     let mut h = ring(hosts(seed, 16), nodes);
@@ -56,7 +56,8 @@ fn an_empty_volume_delays_readiness_at_any_address_and_in_larger_rings() {
     }
 }
 
-/// Shrinks a ring of six to three, and starts the first node that stopped. Its record lists the other two as members.
+/// Shrinks a ring of six to three, and starts the first node that stopped. Its record lists the other two as
+/// members.
 fn assert_old_volume_settles(seed: u64) {
     let mut h = ring(hosts(seed, 32), 6);
     let keys = write_keys(&mut h, 1, "key", 16);

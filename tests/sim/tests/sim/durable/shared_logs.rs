@@ -161,8 +161,8 @@ fn a_large_write_is_sent_once_and_takes_only_its_partition_out_for_a_while() {
     assert!(h.has(a, "large"));
 }
 
-/// Strikes `events` events after a partition has begun to leave its shared log, or to join it again. Returns false if the
-/// change is over by then.
+/// Strikes `events` events after a partition has begun to leave its shared log, or to join it again. Returns
+/// false if the change is over by then.
 fn strike_during_change(is_join: bool, events: usize, fault: usize) -> bool {
     let (mut h, mut keys) = ring(Hosts::with(1, config()));
     let roles = h.roles();

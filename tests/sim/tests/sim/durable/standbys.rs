@@ -13,7 +13,8 @@ use store::collection::CollectionItem;
 use store::standby::{StagedChange, StandbyStep};
 use store::{Key, LeaseId, Value};
 
-/// The source's entries at a point. Each point changes some entries of the one before it, adds some, and lacks some.
+/// The source's entries at a point. Each point changes some entries of the one before it, adds some, and
+/// lacks some.
 fn point(number: u32) -> Vec<BackupEntry> {
     let key = |n: u32| Key::new(format!("key {n:03}").as_bytes());
     let (version, lease) = (u64::from(number), LeaseId(number.into()));
@@ -75,7 +76,8 @@ enum Fault {
     LateBy(usize),
 }
 
-/// Host 1 coordinates until the fault strikes, so many events into a step. Host 2 then repeats that step, and takes the others.
+/// Host 1 coordinates until the fault strikes, so many events into a step. Host 2 then repeats that step, and
+/// takes the others.
 fn run(interrupted: usize, events: u32, fault: Fault) {
     let (mut h, steps) = (empty_ring(u64::from(events) + 1, 3, 3), steps());
     h.delay(&ALL, Duration::from_millis(u64::from(events % 7)));

@@ -1,4 +1,5 @@
-//! Deviations from the computed placement: full nodes shed partitions, and the leaders of busy collections spread out.
+//! Deviations from the computed placement: full nodes shed partitions, and the leaders of busy collections
+//! spread out.
 
 use super::memory::{delete_below, put_in, write};
 use super::placement::{settle, spans_three_zones, three_zones};
@@ -33,7 +34,8 @@ fn collection(n: usize) -> String {
     format!("collection-{}", n % 20)
 }
 
-/// Grows twenty collections until a write is refused or `percent_max` of all limits is used. Returns that percentage.
+/// Grows twenty collections until a write is refused or `percent_max` of all limits is used. Returns that
+/// percentage.
 fn fill(h: &mut Hosts, percent_max: usize) -> usize {
     let percent = |h: &Hosts| {
         let replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
@@ -120,7 +122,8 @@ fn about_to_shed() -> Hosts {
     h
 }
 
-/// Lets `host` hear nothing of the move in which `successor` replaces it, and checks that it finds out afterwards.
+/// Lets `host` hear nothing of the move in which `successor` replaces it, and checks that it finds out
+/// afterwards.
 fn assert_drops_replica_after_missed_removal(h: &mut Hosts, host: u16, successor: u16) {
     for kind in ["Accept", "Decided", "CatchUpHint", "Removed", "Balance"] {
         h.mute(&[1, 2, successor], &[host], kind);
@@ -199,7 +202,8 @@ fn the_leaders_of_busy_collections_spread_out() {
 #[test]
 #[ignore = "slow"]
 fn a_hundred_key_spaces_and_their_leaders_spread_over_new_nodes() {
-    // The busy rate is the real one. Rates are whole numbers, so the error of a lower one would exceed the margin of a move.
+    // The busy rate is the real one. Rates are whole numbers, so the error of a lower one would exceed the
+    // margin of a move.
     let config = Config { partitions: 256, spread_bytes_min: 4 << 10, ..Config::default() };
     let mut h = Hosts::with(1, config).formed(3);
     let names: Vec<String> = (0..100).map(|n| format!("tenant-{n}")).collect();

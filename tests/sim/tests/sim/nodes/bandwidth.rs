@@ -206,7 +206,8 @@ fn put_item(value: Option<Value>) -> Request {
     Request::Edit { collection: Key::new(b"c"), edit: CollectionEdit::Txn(Txn::unconditional(Op::Put(put))) }
 }
 
-/// Sends a small write 20 times a second until a third node has joined, or for some seconds. Each write must succeed within memory.
+/// Sends a small write 20 times a second until a third node has joined, or for some seconds. Each write must
+/// succeed within memory.
 fn join_beside(h: &mut Hosts, request: &Request, seconds: usize, memory_bytes: usize) {
     h.start(3, &[1], false);
     for _ in 0..20 * seconds {
@@ -294,7 +295,8 @@ fn a_large_write_crosses_each_link_once_and_delays_no_other_partition() {
     assert_carried_once(&h, 3 * 4 * MIB);
 }
 
-/// Four nodes with 4 MiB under `key`. Also returns the one without a replica, to which the others' links have this rate.
+/// Four nodes with 4 MiB under `key`. Also returns the one without a replica, to which the others' links have
+/// this rate.
 fn slow_reader_without_replica(rate: usize) -> (Hosts, u16) {
     let mut h = hosts(1).formed(4);
     h.advance_ms(5000);
@@ -425,7 +427,8 @@ fn a_write_waits_only_for_the_round_trips_of_a_reconfiguration() {
     assert!(h.is_fully_replicated(3));
 }
 
-/// The 99th percentile of the latency of small writes at hosts 1 and 2, which start at a fixed rate until `is_done`.
+/// The 99th percentile of the latency of small writes at hosts 1 and 2, which start at a fixed rate until
+/// `is_done`.
 fn write_p99(h: &mut Hosts, is_done: impl Fn(&Hosts, u16) -> bool) -> Duration {
     let (mut open, mut latencies, mut is_ending) = (Vec::new(), Vec::new(), false);
     for ms in 0..u16::MAX {

@@ -5,7 +5,8 @@ use messages::{Reply, Request};
 use sim::hosts::{Hosts, put};
 use std::collections::BTreeMap;
 
-/// Hosts 1 to 3 are one ring, hosts 4 and 5 another one whose founder knows the first, each with a key of its own.
+/// Hosts 1 to 3 are one ring, hosts 4 and 5 another one whose founder knows the first, each with a key of its
+/// own.
 fn two_rings(seed: u64) -> Hosts {
     let mut h = Hosts::new(seed);
     h.start(1, &[1], true);

@@ -1,4 +1,5 @@
-//! An index never changes the answer of a find: beside transactions, between pages, at old revisions, and while it is being built.
+//! An index never changes the answer of a find: beside transactions, between pages, at old revisions, and
+//! while it is being built.
 
 use core::time::Duration;
 use dht::Config;
@@ -118,7 +119,8 @@ fn page(h: &mut Hosts, scan: &Scan) -> ScanPage {
     }
 }
 
-/// Checks a page against the documents, among which a scan would look. It resolves locked keys as a gateway does.
+/// Checks a page against the documents, among which a scan would look. It resolves locked keys as a gateway
+/// does.
 fn check(page: &ScanPage, scan: &Scan, documents: &Documents) {
     let filter = Filter::compile(scan.filter.as_ref().expect("it has one")).expect("valid");
     let value = |found: &messages::find::Found| match found.is_unresolved {

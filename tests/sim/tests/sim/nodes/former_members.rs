@@ -1,4 +1,5 @@
-//! A restarted memory-only node that remembers its members creates no second ring, unless they have all ended.
+//! A restarted memory-only node that remembers its members creates no second ring, unless they have all
+//! ended.
 
 use core::time::Duration;
 use messages::api::{AddressReport, Phase};

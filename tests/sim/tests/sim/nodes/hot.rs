@@ -121,7 +121,8 @@ impl Client {
     }
 }
 
-/// Runs clients in a closed loop for two seconds, and checks the sums. `choose` gets a client and the number of a transaction.
+/// Runs clients in a closed loop for two seconds, and checks the sums. `choose` gets a client and the number
+/// of a transaction.
 fn run(count: usize, form: Form, choose: impl Fn(usize, usize) -> Vec<usize>) -> Vec<Client> {
     let mut h = Hosts::ring(1, 3);
     h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(1)));

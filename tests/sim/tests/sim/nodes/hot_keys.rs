@@ -16,7 +16,8 @@ use std::collections::VecDeque;
 use store::{LeaseId, Value};
 
 const CLIENTS: u16 = 120;
-/// All clients share one thread, which needs this long for a reply. It cannot serve a poll of each every few seconds.
+/// All clients share one thread, which needs this long for a reply. It cannot serve a poll of each every few
+/// seconds.
 const REPLY_MS: u64 = 40;
 const SLOW: Pace = Pace { last_run_ms: 3000, wait_ms: 15_000 };
 
@@ -76,7 +77,8 @@ impl Contender {
     }
 }
 
-/// Returns how many clients have committed when their thread has handled six replies for each. Four are unavoidable.
+/// Returns how many clients have committed when their thread has handled six replies for each. Four are
+/// unavoidable.
 fn commits_of_crowd(tells_pace: bool) -> u16 {
     let mut h = warmed(Hosts::ring(1, 3));
     for host in 1..=3 {

@@ -1,4 +1,5 @@
-//! Messages that arrive seconds late must not make an answer outdated. Schedules with a mutation run with and without it.
+//! Messages that arrive seconds late must not make an answer outdated. Schedules with a mutation run with and
+//! without it.
 
 use super::sweeps::in_snapshot;
 use super::txn_support::{change, get, is_committed, one_call, put};
@@ -82,7 +83,8 @@ fn is_conclusion(message: &Message) -> bool {
     matches!(message, Message::Attempt { op: PartitionOp::Execute(_, Action::Conclude(_)), .. })
 }
 
-/// Host 1 asks about a write intent, and is deposed. The question arrives when the commit is finished and its decision is dropped.
+/// Host 1 asks about a write intent, and is deposed. The question arrives when the commit is finished and its
+/// decision is dropped.
 fn read_past_a_forgotten_decision<M: Machine>(hosts: Hosts<M>) -> Option<Value> {
     let mut h = ring(hosts);
     let ((decider, first), (locked, key), (_, other)) =
@@ -151,7 +153,8 @@ fn a_status_that_was_asked_in_an_earlier_term_does_not_answer_a_later_read() {
     assert_eq!(value(&mut h, later), Some(Value::int(NEW)));
 }
 
-/// A transaction has validated a key with a TTL, and its decision is late. Returns whether the key outlives the TTL until then.
+/// A transaction has validated a key with a TTL, and its decision is late. Returns whether the key outlives
+/// the TTL until then.
 fn is_kept_until_the_commit<M: Machine>(h: &mut Hosts<M>) -> bool {
     let ((_, written), (_, key)) = (key_at(h, 2, "a"), key_at(h, 3, "b"));
     let expiring = Change::PutFor { value: Value::int(OLD), condition: Condition::Always, ttl_ms: 500 };
@@ -194,7 +197,8 @@ fn a_consumer_gets_the_expiry_of_a_locked_key_once_and_at_the_end_of_the_lock() 
     assert!(consume_an_expiry_under_a_lock(mutated(config(), "expiries-delivered")).is_err());
 }
 
-/// A leader resumes from a pause, in which it was deposed, and opens a snapshot before it hears from the others.
+/// A leader resumes from a pause, in which it was deposed, and opens a snapshot before it hears from the
+/// others.
 fn read_the_cut_of_a_deposed_leader<M: Machine>(hosts: Hosts<M>) -> Option<Value> {
     let mut h = ring(hosts);
     let [leader, other, _] = h.roles();

@@ -117,7 +117,8 @@ fn another_relay_takes_over_from_one_that_dies() {
 
 #[test]
 fn a_node_that_answers_a_relay_is_not_believed_dead_and_learns_of_the_report() {
-    // With the longest delays that a seed can draw, a first write through a relay may take over half a second.
+    // With the longest delays that a seed can draw, a first write through a relay may take over half a
+    // second.
     let is_near = |seed: &u64| {
         Settings::draw(*seed, Profile::Steady, Scenario::Load, 5, 0).network.delay.as_millis() <= 1
     };

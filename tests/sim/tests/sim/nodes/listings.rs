@@ -178,8 +178,8 @@ fn is_conclusion(message: &Message) -> bool {
 /// The keys that a stalled transaction writes. The first is in its decision partition.
 const WRITTEN: [&str; 2] = ["out/a", "out/b"];
 
-/// A transaction that has found its range empty and has checked that, but whose conclusion is held back. Another client has
-/// then written `r/new`, so it comes later in any serial order.
+/// A transaction that has found its range empty and has checked that, but whose conclusion is held back.
+/// Another client has then written `r/new`, so it comes later in any serial order.
 struct Stalled {
     commit: RequestId,
     hold: HoldId,

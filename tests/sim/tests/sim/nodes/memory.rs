@@ -10,7 +10,8 @@ use store::collection::{KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Txn
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const LIMIT: usize = 1 << 20;
-/// 64 values fill a node. With its header, each fits a size class of the allocator, whose rounding counts too.
+/// 64 values fill a node. With its header, each fits a size class of the allocator, whose rounding counts
+/// too.
 const VALUE_BYTES: usize = LIMIT / 64 - 32;
 
 fn ring(nodes: u16) -> Hosts {
@@ -189,7 +190,8 @@ fn idle_history_gives_way_to_plain_keys() {
     assert!((58..62).contains(&written), "{written}");
 }
 
-/// Two large nodes with these writes, and a third one that has just started with [`LIMIT`]. Returns the writes' revisions too.
+/// Two large nodes with these writes, and a third one that has just started with [`LIMIT`]. Returns the
+/// writes' revisions too.
 fn joined_by_a_small_node(writes: impl Iterator<Item = Request>) -> (Hosts, Vec<u64>) {
     let mut h = Hosts::new(1).formed(2);
     let revisions = writes.map(|request| write(&mut h, request).expect("the write fits")).collect();

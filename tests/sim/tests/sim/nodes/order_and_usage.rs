@@ -1,4 +1,5 @@
-//! Ordered scans and sums of folders equal a model: beside locks, at old revisions, and while the index comes and goes.
+//! Ordered scans and sums of folders equal a model: beside locks, at old revisions, and while the index comes
+//! and goes.
 
 use super::finds::{Documents, Writes, edit, ring, transact};
 use filter::selector::Selector;

@@ -1,4 +1,5 @@
-//! The computed placement: zones, virtual nodes, convergence, and the change of rule at `kvnode upgrade finish`.
+//! The computed placement: zones, virtual nodes, convergence, and the change of rule at
+//! `kvnode upgrade finish`.
 
 use dht::Config;
 use dht::partition::Partition;
@@ -43,7 +44,8 @@ pub(crate) fn spans_three_zones(h: &Hosts) -> bool {
     memberships(h).values().all(|(_, nodes)| nodes.len() == 3 && zones(nodes).len() == 3)
 }
 
-/// Waits until nothing has moved for some seconds, and checks that every node reports the actual members and leaders.
+/// Waits until nothing has moved for some seconds, and checks that every node reports the actual members and
+/// leaders.
 pub(crate) fn settle(h: &mut Hosts, hosts: &[u16]) {
     let mut before = BTreeMap::new();
     for round in 0.. {

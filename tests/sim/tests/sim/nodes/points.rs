@@ -192,7 +192,8 @@ fn assert_limit_denies_only_growth(failure: Failure, set_limit: impl Fn(&mut Hos
     // The verdict on an earlier sending comes before the limit.
     commit(&mut h, 3, growth(1));
     for (id, key) in (10..).zip(keys) {
-        // A deletion in the collection does not exempt a plain key from the memory limit, and a quota does not cover that key.
+        // A deletion in the collection does not exempt a plain key from the memory limit, and a quota does
+        // not cover that key.
         let reply = call(&mut h, 1, guarded(id, vec![put(key, Value::int(1))], vec![delete_item("none")]));
         assert_eq!(
             denial(&reply),

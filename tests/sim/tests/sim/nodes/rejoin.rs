@@ -1,4 +1,5 @@
-//! A restarted first node rejoins its old ring instead of bootstrapping a second one, in which existing keys would be missing.
+//! A restarted first node rejoins its old ring instead of bootstrapping a second one, in which existing keys
+//! would be missing.
 
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get};

@@ -1,4 +1,5 @@
-//! A commit that is repeated takes effect at most once, and is reported as not applied only if that is certain.
+//! A commit that is repeated takes effect at most once, and is reported as not applied only if that is
+//! certain.
 
 use super::txn_support::*;
 use messages::api::TxRequest;

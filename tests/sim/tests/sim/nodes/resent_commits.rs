@@ -1,4 +1,5 @@
-//! A commit that a proxy sends again, without declaring that, gets an answer which holds for all of its sendings.
+//! A commit that a proxy sends again, without declaring that, gets an answer which holds for all of its
+//! sendings.
 
 use super::txn_support::*;
 use messages::api::{TxOutcome, TxRequest};
@@ -31,7 +32,8 @@ fn commit_ids(h: &mut Hosts) -> usize {
 fn a_transfer_that_is_sent_twice_is_committed_both_times_and_applied_once() {
     for release in [Release::Current, Release::Previous] {
         let mut h = beside(release);
-        // The first transfer creates its keys, the second changes them, and the third has a log without values.
+        // The first transfer creates its keys, the second changes them, and the third has a log without
+        // values.
         for id in 1..=3 {
             let mut log = open(&mut h, vec![get("a"), get("b")]);
             log.entries.values_mut().filter(|_| id == 3).for_each(|entry| entry.value = None);

@@ -73,7 +73,8 @@ fn a_write_that_opens_its_client_session_waits_for_a_reservation() {
     }
 }
 
-/// Puts one node's clock far ahead, and commits through `coordinator`. The first transaction of `late` must then wait for an older one.
+/// Puts one node's clock far ahead, and commits through `coordinator`. The first transaction of `late` must
+/// then wait for an older one.
 fn assert_clock_spreads(h: &mut Hosts, [ahead, coordinator, late]: [u16; 3]) {
     h.cluster.jump_clock(h.at(ahead), Duration::from_hours(24 * 365), true).expect("it runs");
     h.advance_ms(3000);
@@ -176,8 +177,8 @@ enum Contender {
     Committing(RequestId, Option<u64>),
 }
 
-/// Lets clients that think for so many ticks of 10 ms take their turns. Returns the order of their commits, how often a call has
-/// outlasted its wait, and how often a commit has conflicted.
+/// Lets clients that think for so many ticks of 10 ms take their turns. Returns the order of their commits,
+/// how often a call has outlasted its wait, and how often a commit has conflicted.
 fn serve_crowd(clients: u16, think_ticks: u32) -> (Vec<u16>, u32, u32) {
     let (mut h, mut crowd) = (warmed(Hosts::ring(1, 3)), std::collections::BTreeMap::new());
     for client in 0..clients {

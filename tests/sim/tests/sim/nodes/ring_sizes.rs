@@ -1,4 +1,5 @@
-//! How the placement and the messages of a node change with the size of its ring. `docs/performance.md` lists the counts.
+//! How the placement and the messages of a node change with the size of its ring. `docs/performance.md` lists
+//! the counts.
 
 use super::idle::{founded, idle_rate, metered};
 use super::sweeps::list;
@@ -44,7 +45,8 @@ fn moved_percent(without: &Placement, with: &Placement, node: NodeId) -> usize {
     100 * moved / with.iter().filter(|members| members.contains(&node)).count().max(1)
 }
 
-/// The bytes of gossip that a node sends in a second, with their packets' headers, while a client adds 20 keys a second.
+/// The bytes of gossip that a node sends in a second, with their packets' headers, while a client adds 20
+/// keys a second.
 fn gossip_rate(h: &mut Hosts) -> usize {
     let mut written = 0;
     metered(h, |h| {

@@ -27,7 +27,8 @@ fn a_nearly_full_ring_of_three_keeps_its_data() {
     }
 }
 
-/// A restarted node has another id and so another placement: some of its former replicas go to the other nodes.
+/// A restarted node has another id and so another placement: some of its former replicas go to the other
+/// nodes.
 #[test]
 #[ignore = "slow"]
 fn a_nearly_full_ring_of_five_keeps_its_data() {

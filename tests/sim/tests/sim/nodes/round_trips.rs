@@ -1,4 +1,5 @@
-//! The round trips of each operation, between three nodes that are 80 ms apart. `docs/performance.md` lists them.
+//! The round trips of each operation, between three nodes that are 80 ms apart. `docs/performance.md` lists
+//! them.
 
 use core::time::Duration;
 use messages::api::{TxOutcome, TxRequest};

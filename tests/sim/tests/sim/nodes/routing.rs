@@ -53,8 +53,8 @@ fn a_ring_works_with_lookups_and_without_a_leader_cache() {
     }
 }
 
-/// While a partition has no leader, a restarted node cannot tell which members were replaced. It gives each that has died
-/// meanwhile a new grace period, and expects partitions on those.
+/// While a partition has no leader, a restarted node cannot tell which members were replaced. It gives each
+/// that has died meanwhile a new grace period, and expects partitions on those.
 #[test]
 #[ignore = "slow, but in the gate"]
 fn only_a_lookup_routes_a_request_whose_holders_were_all_replaced() {

@@ -167,7 +167,8 @@ fn a_read_at_a_former_leader<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
-/// Like `a_read_at_a_former_leader`, but a follower's replies from before the election arrive during the read.
+/// Like `a_read_at_a_former_leader`, but a follower's replies from before the election arrive during the
+/// read.
 fn a_read_that_meets_late_replies<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 3)?;
     let former = s.next_leader(0)?;
@@ -223,8 +224,8 @@ fn two_entries_for_one_index<M: Machine>(hosts: Hosts<M>) -> Result<usize, Viola
     order::check(&s.seen)
 }
 
-/// Two of four nodes have no leader and reject a write until it is reported as not applied. The partition then
-/// heals, and one of the two becomes leader.
+/// Two of four nodes have no leader and reject a write until it is reported as not applied. The partition
+/// then heals, and one of the two becomes leader.
 fn a_write_that_no_leader_accepted<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
     let first_leader = s.next_leader(0)?;
@@ -243,8 +244,8 @@ fn a_write_that_no_leader_accepted<M: Machine>(hosts: Hosts<M>) -> Result<usize,
     order::check(&s.seen)
 }
 
-/// Half of the nodes take no part in Paxos. The leader proposes a write, and its only reachable follower then suspects
-/// it, so there is no leader until the client has been given an outcome.
+/// Half of the nodes take no part in Paxos. The leader proposes a write, and its only reachable follower then
+/// suspects it, so there is no leader until the client has been given an outcome.
 fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
     let leader = s.next_leader(0)?;
@@ -268,8 +269,8 @@ fn a_write_in_doubt<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     order::check(&s.seen)
 }
 
-/// A node becomes a member but receives no decided entries. The leader, cut off from the other member, crashes
-/// after a write.
+/// A node becomes a member but receives no decided entries. The leader, cut off from the other member,
+/// crashes after a write.
 fn a_member_that_lacks_entries<M: Machine>(hosts: Hosts<M>) -> Result<usize, Violation> {
     let mut s = Schedule::begin(hosts, 4)?;
     let (leader, [other, gone], standby) = s.roles_of_four()?;

@@ -1,5 +1,5 @@
-//! A first write opens its client session and is applied once. Sessions are closed even if no leader could close them when their
-//! gateway's process ended.
+//! A first write opens its client session and is applied once. Sessions are closed even if no leader could
+//! close them when their gateway's process ended.
 
 use dht::Config;
 use messages::message::PartitionOp;
@@ -10,7 +10,8 @@ use std::assert_matches;
 use store::{Change, Key, Value};
 
 const ALL: [u16; 3] = [1, 2, 3];
-/// Longer than it takes until a dead node counts as gone, and than the interval between searches for abandoned sessions.
+/// Longer than it takes until a dead node counts as gone, and than the interval between searches for
+/// abandoned sessions.
 const GONE_MS: u64 = 35_000;
 
 fn has_session(h: &Hosts, host: u16, gateway: NodeId) -> bool {

@@ -136,7 +136,8 @@ fn peers_restart_while_the_last_replica_is_paused() {
         h.advance_ms(5000);
         assert_eq!(h.rings(), BTreeSet::from([Some(ring)]), "seed {seed}");
         salvage_partitions_without_quorum(&mut h);
-        // After a long pause, the partitions have dropped the third node, so the other two had the only copies.
+        // After a long pause, the partitions have dropped the third node, so the other two had the only
+        // copies.
         let were_all_copies_lost = were_together && pause_ms == 2000;
         assert!(were_all_copies_lost || h.has(1, "key"), "seed {seed}");
     }

@@ -6,7 +6,8 @@ use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
 use std::collections::BTreeSet;
 
-/// The time from the start of three processes, the first of which names itself, to a write through the second.
+/// The time from the start of three processes, the first of which names itself, to a write through the
+/// second.
 fn first_write(seed: u64) -> Duration {
     let mut h = Hosts::new(seed);
     h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_millis(1)));

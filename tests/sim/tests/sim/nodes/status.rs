@@ -43,8 +43,8 @@ fn no_node_reports_full_replication_while_a_replacement_awaits_its_snapshot() {
     assert!(running.iter().all(|host| h.status(*host).is_fully_replicated));
 }
 
-/// Host 5 loses host 1 last, and meanwhile hears from it that the others are alive. If it trusted those again, they
-/// would keep reviving each other in its member table.
+/// Host 5 loses host 1 last, and meanwhile hears from it that the others are alive. If it trusted those
+/// again, they would keep reviving each other in its member table.
 #[test]
 fn gossip_does_not_revive_the_members_that_a_node_cannot_send_to() {
     for seed in 1..=3 {
@@ -149,7 +149,8 @@ fn a_join_to_a_whole_ring_raises_no_alarm() {
     assert!(h.status(6).is_filled() && h.status(6).tolerated_failures == 1);
 }
 
-/// The new node has no grace period for a member that was already absent, so its target placement is ahead of the leader's.
+/// The new node has no grace period for a member that was already absent, so its target placement is ahead of
+/// the leader's.
 #[test]
 fn a_node_that_joins_an_older_ring_does_not_presume_that_an_absent_member_was_replaced() {
     let (all, mut rings_waiting) = ([1, 2, 3, 4, 5], 0);

@@ -1,4 +1,5 @@
-//! A sweep reads all partitions with one request to each node, and names those that it could not read linearizably.
+//! A sweep reads all partitions with one request to each node, and names those that it could not read
+//! linearizably.
 
 use core::time::Duration;
 use dht::Config;

@@ -70,7 +70,8 @@ fn set_key_quota(h: &mut Hosts, quota_keys: u64) {
     assert!(matches!(&reply, Reply::Backup(result) if result.is_ok()), "{reply:?}");
 }
 
-/// Crowds book seats below the limit, while seats are freed and nodes are replaced. Returns the most seats at any time.
+/// Crowds book seats below the limit, while seats are freed and nodes are replaced. Returns the most seats at
+/// any time.
 fn most_seats_of_crowds(seed: u64, has_guards: bool, has_quota: bool) -> u64 {
     let (mut h, mut most) = (ring(seed), 0);
     if has_quota {

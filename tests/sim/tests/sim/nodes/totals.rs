@@ -1,5 +1,5 @@
-//! A bank of a thousand accounts in a ring of five: three clients repeatedly sum all accounts while 29 move money.
-//! Neither side starves the other, and every total is exact.
+//! A bank of a thousand accounts in a ring of five: three clients repeatedly sum all accounts while 29 move
+//! money. Neither side starves the other, and every total is exact.
 
 use core::time::Duration;
 use dht::DhtNode;

@@ -9,7 +9,8 @@ use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
 use store::{Change, Condition, Value};
 
-/// Far more than the round trips and syncs of a request, and far less than the time for which a finish is deferred.
+/// Far more than the round trips and syncs of a request, and far less than the time for which a finish is
+/// deferred.
 const PROMPT: Duration = Duration::from_millis(20);
 
 /// A durable ring with open sessions. The partition of `a` decides the transfers.

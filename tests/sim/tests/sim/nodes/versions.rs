@@ -14,7 +14,8 @@ fn hosts(seed: u64) -> Hosts {
     Hosts::with(seed, Config { partitions: 16, clock_origin_ms: Some(CLOCK_ORIGIN_MS), ..Config::default() })
 }
 
-/// Writes all keys at host 1, and checks that each gets a higher version than it has ever had, of which Lua can print the sum of two.
+/// Writes all keys at host 1, and checks that each gets a higher version than it has ever had, of which Lua
+/// can print the sum of two.
 fn assert_versions_rise(h: &mut Hosts, highest: &mut [u64; KEYS]) {
     for (number, highest) in highest.iter_mut().enumerate() {
         let key = format!("key-{number}");

@@ -1,5 +1,5 @@
-//! A memory-only ring is split at its first node, which restarts and creates a second ring. That one yields, and the keys of the
-//! older ring survive any order of restarts.
+//! A memory-only ring is split at its first node, which restarts and creates a second ring. That one yields,
+//! and the keys of the older ring survive any order of restarts.
 
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{Closure, Phase};
@@ -13,7 +13,8 @@ use std::assert_matches;
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 const ORDERS: [[u16; 3]; 6] = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
 
-/// Hosts 2 and 3 have the older ring, which this returns. Host 1 is cut off, and has a second ring with a key.
+/// Hosts 2 and 3 have the older ring, which this returns. Host 1 is cut off, and has a second ring with a
+/// key.
 fn split(seed: u64) -> (Hosts, RingId, FaultId) {
     let mut h = Hosts::ring(seed, 3);
     KEYS.iter().for_each(|key| h.write(2, key));

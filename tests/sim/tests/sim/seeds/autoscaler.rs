@@ -35,7 +35,8 @@ fn nothing_is_lost_that_could_have_been_handed_over() {
 #[test]
 #[ignore = "slow"]
 fn a_node_that_stops_early_or_silently_is_detected() {
-    // A partition cannot drop a node that has gone silently, so the next one that stops has to stay for its quorum.
+    // A partition cannot drop a node that has gone silently, so the next one that stops has to stay for its
+    // quorum.
     for (name, invariant) in [("handover-awaited", "handover"), ("leave-announced", "exit")] {
         let run = |seed| run_nodes(&Settings { mutation: find(name), ..settings(seed) }, false).violation;
         assert!((1..100).filter_map(run).any(|v| v.invariant == invariant), "{name} is not detected");

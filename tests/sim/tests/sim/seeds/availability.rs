@@ -44,7 +44,8 @@ fn a_healthy_core_serves_beside_lasting_faults() {
     );
 }
 
-/// The median of the scheduling delays changed with each crash, and with it whether a healthy leader counted as slow.
+/// The median of the scheduling delays changed with each crash, and with it whether a healthy leader counted
+/// as slow.
 #[test]
 #[ignore = "slow, but in the gate"]
 fn a_crash_loop_does_not_move_leadership_between_the_other_members() {
@@ -62,8 +63,8 @@ fn bursts_within_the_limits_neither_wedge_nor_stall_a_ring() {
     );
 }
 
-/// Demands that one of these checks detects a mutation. The search begins at a seed that did so when it was chosen,
-/// and goes on if a change of the node has shifted that run.
+/// Demands that one of these checks detects a mutation. The search begins at a seed that did so when it was
+/// chosen, and goes on if a change of the node has shifted that run.
 fn assert_detected(name: &str, checks: &[&str], first_seed: u64) {
     let rule = mutation::find(name).expect("the mutation exists");
     let is_detected = |seed: &u64| {

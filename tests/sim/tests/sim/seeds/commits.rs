@@ -1,4 +1,5 @@
-//! The promises of transactions, with commits that are repeated late and across upgrades, restores and forced recoveries.
+//! The promises of transactions, with commits that are repeated late and across upgrades, restores and forced
+//! recoveries.
 
 use dht::Config;
 use messages::api::backup::{BackupReply, BackupRequest};

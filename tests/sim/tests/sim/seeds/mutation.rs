@@ -11,8 +11,8 @@ const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
 const HISTORY: &[&str] = &["I5"];
 /// The checks that a healed ring serves.
 const PROGRESS: &[&str] = &["I6"];
-/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `nodes/listings.rs`, `durable/shared_logs.rs`,
-/// `commits.rs` or `storage_rules.rs` has a schedule for each.
+/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `nodes/listings.rs`,
+/// `durable/shared_logs.rs`, `commits.rs` or `storage_rules.rs` has a schedule for each.
 const RARE: [&str; 23] = [
     "listing-locks-flagged",
     "listing-cuts-abort",
@@ -39,7 +39,8 @@ const RARE: [&str; 23] = [
     "tail-synced",
 ];
 
-/// The invariants of which a mutation must violate one. Any other violation could be a side effect of the wrapper.
+/// The invariants of which a mutation must violate one. Any other violation could be a side effect of the
+/// wrapper.
 fn invariants_of(name: &str) -> &'static [&'static str] {
     match name {
         "no-gaps" | "promise-has-entries" | "decided-by-quorum" | "promise-kept" => AGREEMENT,
@@ -102,8 +103,8 @@ fn is_detected(name: &str, first_seed: u64) -> bool {
     })
 }
 
-/// Each search begins at a seed that detected the mutation when it was chosen, and goes on if a change of the node has
-/// shifted that run.
+/// Each search begins at a seed that detected the mutation when it was chosen, and goes on if a change of the
+/// node has shifted that run.
 fn assert_detected(mutations: &[(&str, u64)]) {
     let missed: Vec<_> = mutations.iter().filter(|(name, seed)| !is_detected(name, *seed)).collect();
     assert!(missed.is_empty(), "not detected within {SEEDS} seeds: {missed:?}");

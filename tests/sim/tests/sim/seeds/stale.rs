@@ -1,4 +1,5 @@
-//! Every seeded run checks stale answers. These tests show that the check has something to check, and can fail.
+//! Every seeded run checks stale answers. These tests show that the check has something to check, and can
+//! fail.
 
 use core::time::Duration;
 use messages::stale::{StaleTarget, Staleness};
@@ -22,7 +23,8 @@ fn runs_with_faults_see_outdated_answers_within_their_ages() {
     }
 }
 
-/// Whether the checker accepts a read at second 10, after versions 1, 2 and 3 at those seconds. The third is a deletion.
+/// Whether the checker accepts a read at second 10, after versions 1, 2 and 3 at those seconds. The third is
+/// a deletion.
 fn accepts(writes: u64, version: u64, age_s: u64) -> bool {
     let (mut checker, key, second) = (StaleChecker::new(0), Key::new(b"k"), |n: u64| Time(n * 1_000_000));
     let mut call = |n: u64, request: Request, reply: Reply| {

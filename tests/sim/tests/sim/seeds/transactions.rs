@@ -3,7 +3,8 @@
 use sim::{Profile, Scenario, Settings, SimOutcome, run_nodes};
 use std::thread;
 
-/// Runs seeds on two threads. None may fail, each must commit some transactions, and half must commit overall.
+/// Runs seeds on two threads. None may fail, each must commit some transactions, and half must commit
+/// overall.
 fn seeds(profile: Profile, seeds: std::ops::Range<u64>) {
     let seeds = crate::sample(seeds);
     let half = seeds.start + (seeds.end - seeds.start) / 2;

@@ -123,7 +123,8 @@ fn durable_nodes_hand_over_to_members_whose_disks_stalled_before_the_signal() {
     }
 }
 
-/// The time suffices only for the last copies. The other partitions keep their quorums by dropping one member after another.
+/// The time suffices only for the last copies. The other partitions keep their quorums by dropping one member
+/// after another.
 #[test]
 #[ignore = "slow, but in the gate"]
 fn last_copies_move_first_and_nodes_that_run_out_of_time_give_up_in_turn() {

@@ -1,4 +1,5 @@
-//! Rings whose nodes are full or nearly so, and that grow or shrink. All nodes get a part of the room that there is.
+//! Rings whose nodes are full or nearly so, and that grow or shrink. All nodes get a part of the room that
+//! there is.
 
 use crate::nodes::placement::memberships;
 use dht::Config;
@@ -101,13 +102,15 @@ impl Filled {
                 Reply::Failed(Failure::Full) => refusing += 1,
                 other => panic!("a write was answered {other:?}"),
             }
-            // Durable followers apply a deletion only after their leader's next tick, so faster writes would fill them.
+            // Durable followers apply a deletion only after their leader's next tick, so faster writes would
+            // fill them.
             self.h.advance_ms(pause_ms);
         }
         refusing
     }
 
-    /// Demands that every partition takes writes, and that each node has a third of an even part of one node's memory.
+    /// Demands that every partition takes writes, and that each node has a third of an even part of one
+    /// node's memory.
     fn assert_relieved(&mut self) {
         let (percents, refusing) = (self.percents(), self.refusing_partitions());
         println!("{percents:?}");

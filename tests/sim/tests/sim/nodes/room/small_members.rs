@@ -26,7 +26,8 @@ fn put(key: &str) -> Request {
     Request::Change { key: Key::new(key.as_bytes()), change }
 }
 
-/// Writes the keys through the large nodes, eight at a time. Returns the number of refusals for lack of memory.
+/// Writes the keys through the large nodes, eight at a time. Returns the number of refusals for lack of
+/// memory.
 fn load(h: &mut Hosts, keys: &[String]) -> usize {
     let mut refused = 0;
     for some in keys.chunks(8) {
