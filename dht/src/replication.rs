@@ -592,7 +592,7 @@ impl Replicas {
         id: PartitionId,
         mut message: paxos::PaxosMessage<Command>,
     ) {
-        if id.is_shared_log() && !self.admit_to_shared(ctx, id, &mut message) {
+        if id.is_shared_log() && !self.admit_to_shared(ctx, from, id, &mut message) {
             return;
         }
         // These two messages announce a change of leader, which the node prepares for before the log handles

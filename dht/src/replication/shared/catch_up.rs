@@ -49,6 +49,7 @@ impl Replicas {
     pub(in crate::replication) fn admit_to_shared(
         &mut self,
         ctx: &mut Context,
+        from: NodeRef,
         id: PartitionId,
         message: &mut PaxosMessage<Command>,
     ) -> bool {
@@ -84,6 +85,11 @@ impl Replicas {
             if let Some(first) = entries.iter().zip(1..).position(is_refused) {
                 entries.truncate(first);
             }
+        }
+        if let PaxosBody::Accepted { ballot, .. } = message.body
+            && ballot == shared.log.promised()
+        {
+            self.invite_after_vote(ctx, id, from.id);
         }
         true
     }

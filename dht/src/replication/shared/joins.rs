@@ -12,7 +12,7 @@
 //!    count.
 //! 4. Nothing is shared below the feature level of [`Capability::SharedLogs`].
 
-use super::state::{Candidate, send};
+use super::state::{Candidate, Term, send};
 use crate::config::Config;
 use crate::context::Context;
 use crate::partition::{AttemptCaller, Partition, ReplicaUsage};
@@ -28,7 +28,7 @@ use paxos::shared::{SharedTable, log_id};
 use paxos::{ElectionDelay, Index, Membership, Replica, SharedOp};
 use ring::layout::PlacementRule;
 use ring::members::{Life, Member, Vote};
-use ring::{NodeRef, PartitionId};
+use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeMap;
 
 /// The most partitions that begin to join in one step. Each pauses for a few round trips.
@@ -61,6 +61,10 @@ struct Replicated {
 /// two partitions have the same members.
 fn is_willing(ctx: &Context) -> bool {
     ctx.config.shares_logs && ctx.layout().rule != PlacementRule::Scattered
+}
+
+fn may_invite(ctx: &Context, shared: &Partition, term: &Term) -> bool {
+    shared.log.is_steady() && is_willing(ctx) && term.refused_until <= ctx.now
 }
 
 fn is_near(ctx: &Context, node: &NodeRef) -> bool {
@@ -347,10 +351,18 @@ impl Replicas {
         }
         match message {
             SharedLogMessage::InvitationRequest => {
-                let is_refused = !is_willing(ctx) || ctx.now < self.sharing.log(id).term.refused_until;
-                if shared.log.is_steady() && !is_refused {
-                    send(ctx, from, id, SharedLogMessage::Invitation);
+                let term = &mut self.sharing.log(id).term;
+                if !may_invite(ctx, shared, term) {
+                    return;
                 }
+                // Earlier votes prove nothing. The others may have dropped the log while this node was paused (invariant 2).
+                if term.invitees.is_empty() {
+                    term.awaited_voters = shared.log.members().nodes.iter().map(|node| node.id).collect();
+                }
+                term.invitees.insert(from);
+                self.drive(ctx, id, |shared, ctx, out| shared.log.send_empty_accepts(&ctx.process, out));
+                let me = ctx.me.id;
+                self.invite_after_vote(ctx, id, me);
             }
             SharedLogMessage::Invitation => {
                 self.sharing.log(id).invited_until = ctx.now + INVITATION_TIME;
@@ -365,6 +377,22 @@ impl Replicas {
             }
             SharedLogMessage::Snapshot(snapshot, table) => {
                 self.on_shared_snapshot(ctx, from, id, snapshot, table)
+            }
+        }
+    }
+
+    /// Answers the requests for an invitation once all members have voted since the first of them.
+    #[inline]
+    pub(super) fn invite_after_vote(&mut self, ctx: &mut Context, id: PartitionId, voter: NodeId) {
+        let term = &mut self.sharing.log(id).term;
+        term.awaited_voters.retain(|node| *node != voter);
+        if term.invitees.is_empty() || !term.awaited_voters.is_empty() {
+            return;
+        }
+        let invitees = core::mem::take(&mut term.invitees);
+        if self.all.get(id).is_some_and(|shared| may_invite(ctx, shared, term)) {
+            for invitee in invitees {
+                send(ctx, invitee, id, SharedLogMessage::Invitation);
             }
         }
     }

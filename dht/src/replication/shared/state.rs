@@ -90,6 +90,9 @@ pub(super) struct Term {
     /// The partitions whose release is undecided, and those among them that the next flush proposes.
     pub(super) releasing: BTreeSet<PartitionId>,
     pub(super) unsent_releases: Vec<PartitionId>,
+    /// The members that wait for an invitation, and those that have yet to vote before it is given.
+    pub(super) invitees: BTreeSet<NodeRef>,
+    pub(super) awaited_voters: Vec<NodeId>,
     /// Until when a member's refusal to share logs counts.
     pub(super) refused_until: Time,
     /// Whether an entry of this leader was invalid, so that it has to resign.

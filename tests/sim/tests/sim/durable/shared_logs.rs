@@ -253,6 +253,27 @@ fn a_join_that_a_member_misses_is_cancelled() {
     assert_detects_with(config(), "joins-reported", "adoption", lose_the_reports_of_one_member);
 }
 
+/// The followers act as if they had dropped the shared log, as they do once they have forgotten a leader that was paused.
+#[test]
+fn a_leader_invites_no_partition_on_the_strength_of_old_votes() {
+    let (mut h, _) = ring(Hosts::with(1, config()));
+    let [a, b, c] = h.roles();
+    h.call(a, large_put("large"));
+    h.advance_ms(1000);
+    h.hold(
+        &[a],
+        &[b, c],
+        |message| matches!(message, Message::Log { partition, .. } if partition.is_shared_log()),
+    );
+    let before = memberships(&h, a);
+    h.advance_ms(6000);
+    assert!(shared(&h, a).is_some_and(|shared| shared.log.is_steady()));
+    assert_eq!((memberships(&h, a), joined(&h, a)), (before, 3));
+    assert!(h.has(b, "large"));
+    h.heal();
+    await_sharing(&mut h, &ALL);
+}
+
 fn cut_off_a_follower<M: Machine>(h: Hosts<M>) {
     let (mut h, _) = ring(h);
     let [a, _, c] = h.roles();
