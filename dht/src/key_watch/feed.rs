@@ -59,9 +59,12 @@ use store::history::Scope;
 
 /// The longest pause between two shared polls of a node, in which its changes add up.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(5);
-/// After a reply from a history, the next shared poll waits this long for each event but the first. Frequent
-/// changes are thus batched, and a single one causes no pause.
+/// After a reply, the next shared poll waits this long for each event but the first. Frequent changes are
+/// thus batched, and a single one causes no pause.
 const EVENT_PAUSE: Duration = Duration::from_micros(500);
+/// The least time between two polls of a node's change logs. They report a key once however often it has
+/// changed, so a hot key would cause no pause.
+const CHANGE_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// What a request awaits usually comes with an event within this time. Only then is a long poll replaced in
 /// order to name it.
 const AWAIT_DELAY: Duration = Duration::from_millis(2);
@@ -741,9 +744,13 @@ impl Feed {
         if !reply.is_complete {
             // More changes are waiting already.
             now
-        } else if self.source != WatchSource::Latest && events > 0 {
+        } else if events > 0 {
             let further_events = u32::try_from(events - 1).unwrap_or(u32::MAX);
-            now + EVENT_PAUSE.saturating_mul(further_events).min(POLL_PAUSE_MAX)
+            let paused_until = now + EVENT_PAUSE.saturating_mul(further_events).min(POLL_PAUSE_MAX);
+            if self.source == WatchSource::Latest {
+                return paused_until.max(sent.sent_at + CHANGE_POLL_INTERVAL_MIN);
+            }
+            paused_until
         } else if sent.waits {
             // The time for which the node has kept the long poll counts towards the pause.
             sent.sent_at + POLL_PAUSE_MAX

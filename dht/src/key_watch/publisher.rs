@@ -41,10 +41,6 @@ use store::history::Scope;
 use store::recovery::{recovery_epoch, recovery_id};
 use store::{Intent, Key};
 
-/// The least time between two *looks*, in which the parked polls read what is new at the replicas. It batches
-/// the changes of a busy node, since each key from a change log still has to be read. A history's events
-/// carry their values, so there is no such delay while a poll of a history is parked.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 /// A reply ends at about this size. A change in a change log counts as its key and `CHANGE_BYTES`.
 const REPLY_BYTES_MAX: usize = 128 << 10;
 const CHANGE_BYTES: usize = 32;
@@ -94,8 +90,6 @@ struct ParkedPoll {
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     polls: BTreeMap<(NodeId, WatchSource), ParkedPoll>,
-    /// The earliest time at which the parked polls look at the replicas again.
-    next_look: Time,
     /// How often a poll has looked at a replica.
     pub(crate) looks: u64,
 }
@@ -178,7 +172,7 @@ impl Publisher {
         // `stepped` has the replicas that may have applied an entry, or gained or lost their leadership,
         // since the last look.
         let deadline = self.polls.values().map(|poll| poll.deadline).min()?;
-        Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(self.next_look.max(ctx.now)) })
+        Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(ctx.now) })
     }
 
     /// Lets the parked polls follow the logs, and answers those that have news or are due.
@@ -186,8 +180,6 @@ impl Publisher {
         if self.next_timeout(ctx, replicas).is_none_or(|at| at > ctx.now) {
             return;
         }
-        let has_history = self.polls.values().any(|poll| poll.source != WatchSource::Latest);
-        self.next_look = if has_history { ctx.now } else { ctx.now + LOOK_INTERVAL };
         let stepped: Vec<PartitionId> = core::mem::take(&mut replicas.stepped).iter().collect();
         self.polls.retain(|_, poll| {
             // Invariant 4. At its deadline, a poll looks at all its replicas once more.
