@@ -1,5 +1,6 @@
 """Runs the tests of the blocking client with `kvnode.aio`."""
 
+import test_additions_and_listings
 import test_cases
 import test_changes
 import test_collection_transactions
@@ -112,4 +113,9 @@ class AsyncProxies(test_proxies.Proxies):
 
 @slow
 class AsyncShortcuts(test_shortcuts.Shortcuts):
+    is_async = True
+
+
+@slow
+class AsyncAdditionsAndListings(test_additions_and_listings.AdditionsAndListings):
     is_async = True
