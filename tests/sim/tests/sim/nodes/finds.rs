@@ -54,7 +54,10 @@ fn expression() -> impl Strategy<Value = &'static str> {
 
 /// A ring whose nodes work in very short slices, so that finds and index builds overlap with writes.
 pub(super) fn ring(seed: u64, collection: Option<&Key>) -> Hosts {
-    let config = Config { partitions: PARTITIONS, slice_work_bytes: 8 << 10, ..Config::default() };
+    // Scans of plain keys are to meet locks, which a joint entry does not take.
+    let shares_logs = collection.is_some();
+    let config =
+        Config { partitions: PARTITIONS, slice_work_bytes: 8 << 10, shares_logs, ..Config::default() };
     let mut h = Hosts::with(seed, config).formed(3);
     // The messages that release a transaction's locks take longer than those of a find.
     h.delay(&[1, 2], Duration::from_millis(8));

@@ -186,7 +186,7 @@ fn a_durable_node_that_restarts_alone_answers_with_an_unknown_age() {
 
 #[test]
 fn a_locked_key_is_as_old_as_its_lock() {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     let keys: Vec<String> = (0..8).map(|i| format!("key {i}")).collect();
     keys.iter().for_each(|key| h.write(1, key));
     h.advance_ms(3000);
