@@ -11,6 +11,8 @@
 //!    so its coordinator may go on in two phases.
 //! 3. A waiting commit has had no effect, and is answered only from here.
 //! 4. It waits only for what a lock request of its age would wait for, for undecided entries and for holds.
+//! 5. Its entry follows the earlier proposals of all its partitions. Its places count those, so a watcher
+//!    would wait for them if a failover lost them and kept the entry.
 //!
 //! Source: `docs/design/transactions.md`, "Joint entries".
 
@@ -161,6 +163,10 @@ impl Replicas {
         match step {
             Step::Propose(parts) => {
                 ctx.totals.joint_entries += 1;
+                // Invariant 5, also for the partitions that get no part.
+                for id in request.commit.partitions() {
+                    self.draft_proposals(ctx, id);
+                }
                 let ids: PartitionIds = parts.iter().map(|(id, _)| *id).collect();
                 let mut parts = parts.into_iter();
                 self.propose_together(ctx, &ids, |ctx, replica| {

@@ -12,7 +12,7 @@ use messages::{Failure, Message, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
 use std::assert_matches;
-use store::{Action, Change, Condition, RecordRef, Value};
+use store::{Action, Change, Command, Condition, RecordRef, Value};
 
 const DELAY: Duration = Duration::from_millis(2);
 
@@ -115,6 +115,33 @@ fn of_commits_that_have_read_the_same_versions_one_is_applied() {
     let replies: Vec<Reply> = replies(&mut h, requests).into_iter().flatten().collect();
     let count = |is_kind: fn(&Reply) -> bool| replies.iter().filter(|reply| is_kind(reply)).count();
     assert_eq!((count(is_committed), count(is_conflict), counts(&mut h)), (1, 2, (6, 0)), "{replies:?}");
+}
+
+#[test]
+fn a_joint_entry_follows_the_earlier_proposals_of_a_partition_that_it_only_reads() {
+    let mut h = ring();
+    let [leader, ..] = h.roles();
+    let keys: Vec<String> = (0..100).map(|number| format!("key {number}")).collect();
+    keys.iter().for_each(|key| h.write(leader, key));
+    h.advance_ms(500);
+    let transaction = Request::Transact(Box::new(one_call(vec![add("a", 1), get("b")])));
+    let requests = keys.iter().map(|key| sim::hosts::put(key)).chain([transaction]);
+    let node = h.at(leader);
+    h.cluster.request_together(node, requests).expect("no invariant is violated");
+
+    let read =
+        h.node(leader).partitions().find(|p| p.records.lookup(&name("b")).record.is_some()).unwrap().id;
+    let proposed = |h: &Hosts| -> Vec<(bool, bool)> {
+        let entries = h.node(leader).shared_logs().flat_map(|shared| shared.log.undecided());
+        let parts = entries.flat_map(|(_, entry)| entry.parts());
+        parts
+            .map(|part| (matches!(part.entry.command(), Some(Command::Joint(_))), part.partition == read))
+            .collect()
+    };
+    h.step_until("the writes are proposed", |h| !proposed(h).is_empty());
+    let parts = proposed(&h);
+    let joint = parts.iter().position(|(is_joint, _)| *is_joint).expect("one flush has them all");
+    assert!(parts.iter().rposition(|(_, is_read)| *is_read).is_some_and(|last| last < joint), "{parts:?}");
 }
 
 #[test]
