@@ -11,7 +11,6 @@ use messages::tx::{Step, TxLog};
 use messages::{Failure, Message, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
-use std::assert_matches;
 use store::{Action, Change, Command, Condition, RecordRef, Value};
 
 const DELAY: Duration = Duration::from_millis(2);
