@@ -69,7 +69,8 @@ fn unpacked(python: &Path, dir: &Path, name: &str, version: &str) -> Res<std::pa
 
 pub(crate) fn clients() -> Res<()> {
     let nodes = Ring::processes(3).start_nodes()?;
-    let small_versions = [("WIRE_TEST_SMALL_VERSIONS", "1")];
+    // Joining a shared log would skip a revision.
+    let small_versions = [("WIRE_TEST_SMALL_VERSIONS", "1"), ("KVNODE_SHARED_LOGS", "false")];
     let from_revision_1 =
         Ring::processes_from(20, 1).program(debug_kvnode()?).env(&small_versions).start_node()?;
     let (python, dir) = (interpreter(CLIENTS)?, scratch("etcd-suites")?);

@@ -98,7 +98,9 @@ pub(crate) fn node_after(script: &'static str) -> Node {
 /// A ready ring of one that never has a history, for a test that relies on its first revisions or its 16
 /// partitions.
 pub(crate) fn node_without_history() -> Node {
-    new_ring_at(&[address()]).history(None).env(&[("WIRE_TEST_SMALL_VERSIONS", "1")]).start_node().unwrap()
+    // Joining a shared log would take an index, and so a revision, at a moment that the test cannot know.
+    let env = [("WIRE_TEST_SMALL_VERSIONS", "1"), ("KVNODE_SHARED_LOGS", "false")];
+    new_ring_at(&[address()]).history(None).env(&env).start_node().unwrap()
 }
 
 /// A further ready node in the ring of `member`.
