@@ -72,15 +72,22 @@ impl RangeView {
     }
 }
 
-fn too_large(query: &ScanQuery, limit: core::time::Duration) -> ApiError {
+/// The error for a range that was not read within `limit`.
+fn too_slow(query: &ScanQuery, limit: core::time::Duration) -> ApiError {
+    let cause = format!(
+        "reading the prefix \"{}\" has taken more than {}",
+        key_text(&query.prefix),
+        duration_text(limit)
+    );
+    // Without a filter, the work does not grow with the range, so the ring was slow and a retry can succeed.
+    if query.filter.is_none() {
+        let (message, fix) = ("the range was not read in time; nothing was applied", "try again");
+        return Diagnostic::new(errors::NODE_BUSY, message, cause, fix).into();
+    }
     Diagnostic::new(
         errors::TOO_MANY_KEYS,
         "the range is too large for a transaction; nothing was applied",
-        format!(
-            "reading the prefix \"{}\" has taken more than {}",
-            key_text(&query.prefix),
-            duration_text(limit)
-        ),
+        cause,
         "use a longer prefix, bounds or an index, or read it in a snapshot instead",
     )
     .into()
@@ -193,7 +200,7 @@ impl Api {
             if next.is_none() {
                 break;
             } else if began.elapsed() >= time_max {
-                return Err(too_large(&query, time_max));
+                return Err(too_slow(&query, time_max));
             }
             query.page = next;
         }
