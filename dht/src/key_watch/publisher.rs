@@ -258,7 +258,9 @@ impl ParkedPoll {
         looks: &mut u64,
     ) -> bool {
         let payload_bytes = ctx.config.payload_bytes_max();
-        let bytes = REPLY_BYTES_MAX.min(payload_bytes / 4);
+        // An event with places counts their memory, which is about twice its encoded size.
+        let factor = if matches!(self.source, WatchSource::Transactions(_)) { 2 } else { 1 };
+        let bytes = (factor * REPLY_BYTES_MAX).min(payload_bytes / 4);
         // A large entry may overdraw `bytes` by the rest of the message, so that its events stay together.
         let mut budget = Budget { bytes, events: self.events_max, entry_bytes: payload_bytes - bytes };
         let freshness_interval = ctx.timeout(Timing::Freshness);

@@ -31,7 +31,8 @@ def for_python(code: str, fix: str) -> str:
     if code == PERMISSION_DENIED:
         # The rest is a command with the user's own text.
         return OWN_COLLECTION.sub(lambda found: f"{found[1]} use collection({_unquote(found[2])!r});", fix)
-    fix = NEW_WATCH.sub("watch_changes(prefix, with_values=True)", fix)
+    option = ", whole_transactions=True" if "--every-change --whole-transactions" in fix else ""
+    fix = NEW_WATCH.sub(f"watch_changes(prefix, with_values=True{option})", fix)
     for phrase, replacement in PHRASES.items():
         fix = fix.replace(phrase, replacement)
     return BY_CODE.get(code, fix)

@@ -153,6 +153,10 @@ fn the_command_continues_an_ordinary_position_and_prints_the_mark() {
 
     let position = line["position"].as_str().unwrap();
     expect_at(&node, &["watch", "w/", "--position", position], 2, "it is from a watch of whole transactions");
+    let other = launch::node();
+    expect_at(&other, &["keep-history", "w/", "--for", "1h"], 0, "");
+    let resume = ["watch", "w/", "--every-change", "--whole-transactions", "--position", position];
+    expect_at(&other, &resume, 4, "kvnode watch --every-change --whole-transactions w/ --initial");
     expect_at(&node, &["watch", "w/", "--whole-transactions"], 2, "--every-change");
     expect_at(
         &node,

@@ -145,11 +145,12 @@ impl Api {
             ..KeyWatch::new(WatchSource::History(scope, common_prefix(&prefixes)), prefixes)
         };
         let start = KeyWatch { is_probe: resumed.is_some(), ..watch.clone() };
-        let current = self.poll_watch(start).await?.map_err(|loss| self.watch_lost(loss, scope, prefix))?;
+        let lost = |loss| self.watch_lost(loss, scope, prefix, whole_transactions);
+        let current = self.poll_watch(start).await?.map_err(lost)?;
         let (mut position, mut assembly) = (current.position, Assembly::default());
         if let Some(resumed) = resumed {
             if resumed.0.ring != position.ring || resumed.0.indexes.len() != position.indexes.len() {
-                return Err(self.watch_lost(PositionLoss::OtherRing, scope, prefix));
+                return Err(lost(PositionLoss::OtherRing));
             }
             (position, assembly) = resumed;
         } else if with_values {
@@ -202,11 +203,11 @@ impl Api {
         }
     }
 
-    fn watch_lost(&self, loss: PositionLoss, scope: Scope, prefix: &str) -> ApiError {
+    fn watch_lost(&self, loss: PositionLoss, scope: Scope, prefix: &str, is_whole: bool) -> ApiError {
         if loss != PositionLoss::NoRule {
             self.info.change_watches.lost.fetch_add(1, Ordering::Relaxed);
         }
-        watch_errors::lost(loss, scope, prefix)
+        watch_errors::lost(loss, scope, prefix, is_whole)
     }
 }
 
@@ -274,7 +275,7 @@ impl ChangeWatcher {
 
     fn check_permissions(&self) -> Result<(), ApiError> {
         if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {
-            return Err(watch_errors::permissions_changed(self.scope, &self.prefix));
+            return Err(watch_errors::permissions_changed(self.scope, &self.prefix, self.whole.is_some()));
         }
         Ok(())
     }
@@ -293,7 +294,8 @@ impl ChangeWatcher {
 
     async fn poll(&self, watch: KeyWatch) -> Result<KeyChanges, ApiError> {
         let polled = self.api.poll_watch(watch).await?;
-        let changes = polled.map_err(|loss| self.api.watch_lost(loss, self.scope, &self.prefix))?;
+        let changes = polled
+            .map_err(|loss| self.api.watch_lost(loss, self.scope, &self.prefix, self.whole.is_some()))?;
         // The permissions may have changed while it waited.
         self.check_permissions()?;
         Ok(changes)

@@ -20,12 +20,16 @@ pub(super) fn is_busy(error: &ApiError) -> bool {
     busy.contains(&error.diagnostic().code)
 }
 
-fn restart_command(scope: Scope, prefix: &str) -> String {
-    let flag = if scope == Scope::Collections { "--collections" } else { "--every-change" };
+fn restart_command(scope: Scope, prefix: &str, is_whole: bool) -> String {
+    let flag = match scope {
+        Scope::Collections => "--collections",
+        Scope::Keys if is_whole => "--every-change --whole-transactions",
+        Scope::Keys => "--every-change",
+    };
     format!("kvnode watch {flag} {} --initial", shell_word(prefix))
 }
 
-pub(super) fn lost(loss: PositionLoss, scope: Scope, prefix: &str) -> ApiError {
+pub(super) fn lost(loss: PositionLoss, scope: Scope, prefix: &str, is_whole: bool) -> ApiError {
     let (cause, prevention) = match loss {
         PositionLoss::NoRule => return no_history(scope, &Key::new(prefix.as_bytes())).into(),
         PositionLoss::OtherRing => {
@@ -57,8 +61,10 @@ pub(super) fn lost(loss: PositionLoss, scope: Scope, prefix: &str) -> ApiError {
             ("thousands of collections in one partition were compacted after its position", "")
         }
     };
-    let fix =
-        format!("discard the copy, and start again with: {}{prevention}", restart_command(scope, prefix));
+    let fix = format!(
+        "discard the copy, and start again with: {}{prevention}",
+        restart_command(scope, prefix, is_whole)
+    );
     Diagnostic::new(
         errors::REVISION_COMPACTED,
         "the watch has missed changes, and cannot continue",
@@ -68,8 +74,8 @@ pub(super) fn lost(loss: PositionLoss, scope: Scope, prefix: &str) -> ApiError {
     .into()
 }
 
-pub(super) fn permissions_changed(scope: Scope, prefix: &str) -> ApiError {
-    let fix = format!("discard the copy, and start again with: {}", restart_command(scope, prefix));
+pub(super) fn permissions_changed(scope: Scope, prefix: &str, is_whole: bool) -> ApiError {
+    let fix = format!("discard the copy, and start again with: {}", restart_command(scope, prefix, is_whole));
     let cause = "the user's permissions for its keys have changed";
     Diagnostic::new(errors::REVISION_COMPACTED, "the watch cannot continue", cause, fix).into()
 }

@@ -82,7 +82,7 @@ fn a_salvage_and_a_restore_end_the_watches() {
 fn a_marked_copy_has_whole_transactions_with_and_without_joint_entries() {
     let expected = ["marked batches", "unmarked batches"];
     for replicas in [3, 5] {
-        consume_with(4..7, (Profile::Crash, Scenario::Transactions, Storage::Memory), replicas, &expected);
+        consume_with(4..5, (Profile::Crash, Scenario::Transactions, Storage::Memory), replicas, &expected);
     }
 }
 

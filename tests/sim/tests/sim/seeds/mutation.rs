@@ -177,10 +177,10 @@ fn each_broken_rule_of_watches_makes_the_events_differ_from_the_applied_writes()
 #[ignore = "slow, but in the gate"]
 fn each_broken_rule_of_whole_transactions_marks_an_inconsistent_copy() {
     assert_detected(&[
-        ("whole-awaits-reads", 1),
+        ("whole-awaits-reads", 2),
         ("whole-awaits-locks", 1),
         ("whole-awaits-joint-parts", 1),
-        ("whole-awaits-ends", 1),
+        ("whole-awaits-ends", 11),
     ]);
 }
 
