@@ -6,6 +6,7 @@ use crate::machine::Machine;
 use crate::transactions::values::collection;
 use messages::api::backup::{BackupReply, BackupRequest};
 use messages::{Reply, Request};
+use std::collections::BTreeSet;
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::{Change, Condition};
@@ -36,12 +37,18 @@ impl<M: Machine> Run<M> {
     pub(super) fn restore_into_same_ring(&mut self) -> Result<(), Violation> {
         let entries = self.back_up()?;
         let change = Change::Delete { condition: Condition::Always };
+        let mut collections = BTreeSet::from([collection()]);
         for entry in &entries {
             if let BackupEntry::Key { key, .. } = entry {
                 self.call_until_served(&Request::Change { key: key.clone(), change: change.clone() })?;
+            } else if let BackupEntry::Lease { collection, .. } = entry {
+                // The clients of lasting faults keep their leases in collections of their own.
+                collections.insert(collection.clone());
             }
         }
-        self.backup_step(BackupRequest::Administer { collection: collection(), step: AdminStep::Delete })?;
+        for collection in collections {
+            self.backup_step(BackupRequest::Administer { collection, step: AdminStep::Delete })?;
+        }
         self.cluster.coverage().count("restore into the same ring");
         self.restore(entries)
     }
