@@ -88,6 +88,7 @@ impl Replicas {
             self.damaged.insert(id, replica.log);
             return;
         }
+        self.note_if_ahead(ctx, &replica);
         if replica.log.is_member(&ctx.process) {
             self.recovering.insert(id);
         }

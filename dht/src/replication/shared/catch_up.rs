@@ -10,14 +10,20 @@
 //! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never
 //!    drops an entry for which it has voted without having that entry's effects.
 //! 3. A damaged replica is repaired only by a snapshot with all parts that this node has applied.
+//! 4. It votes for no new part at an index that its replica has from entries which an offline recovery has
+//!    lost. It discards that replica first.
 
 use super::state::{LogState, send};
 use crate::context::Context;
+use crate::context::boots::RECOVERY_BOOTS;
 use crate::partition::Partition;
 use crate::replication::{Replicas, prepare_outbox};
 use messages::shared_log::SharedLogMessage;
 use paxos::shared::{SharedTable, TableRow, log_id};
-use paxos::{Ballot, ElectionDelay, Entry, Index, LogSnapshot, Part, PaxosBody, PaxosMessage, SharedOp};
+use paxos::{
+    Ballot, ElectionDelay, Entry, Index, LogSnapshot, Membership, Part, PaxosBody, PaxosMessage, Replica,
+    SharedOp,
+};
 use ring::{NodeRef, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,6 +64,9 @@ impl Replicas {
         {
             self.create_shared_log(ctx, id);
         }
+        if !self.sharing.recovered_ahead.is_empty() {
+            self.discard_contradicted(ctx, from, id, message);
+        }
         // Another set of members with the same id has another membership.
         let Some(shared) = self.all.get(id).filter(|shared| shared.log.members().index == message.membership)
         else {
@@ -92,6 +101,55 @@ impl Replicas {
             self.invite_after_vote(ctx, id, from.id);
         }
         true
+    }
+
+    /// Notes a replica from the WAL whose last parts no member's shared log may have any more (invariant 4).
+    pub(in crate::replication) fn note_if_ahead(&mut self, ctx: &Context, replica: &Partition) {
+        let Some(id) = replica.log.shared_log() else { return };
+        let decided = self.all.get(id).map_or(0, |shared| shared.table.row(replica.id).index);
+        if ctx.boots.current().boot >= RECOVERY_BOOTS && replica.log.chosen() > decided {
+            self.sharing.recovered_ahead.insert(replica.id, replica.log.chosen());
+        }
+    }
+
+    /// Invariant 4. A leader that hands out such an index again has the partition without the lost parts, so
+    /// its replica replaces this one. Only refusing the vote would block the log, including the release.
+    #[cold]
+    fn discard_contradicted(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeRef,
+        id: PartitionId,
+        message: &PaxosMessage<Command>,
+    ) {
+        let PaxosBody::Accept { ballot, after, entries, chosen, .. } = &message.body else { return };
+        let is_current = |shared: &Partition| {
+            shared.log.members().index == message.membership && *ballot >= shared.log.promised()
+        };
+        if !self.all.get(id).is_some_and(is_current) {
+            return;
+        }
+        let decided = usize::try_from(chosen.saturating_sub(*after)).unwrap_or(usize::MAX);
+        let new = entries.iter().skip(decided).filter(|entry| entry.created_by == *ballot);
+        for part in new.flat_map(|entry| entry.parts()) {
+            let Some(replica) = self.all.get(part.partition) else { continue };
+            let own = replica.log.chosen();
+            if part.index > own || self.sharing.recovered_ahead.get(&part.partition) != Some(&own) {
+                continue;
+            }
+            self.sharing.recovered_ahead.remove(&part.partition);
+            // A joined log has no votes. It goes back so far that the leader's snapshot is newer.
+            let index =
+                self.all.get(id).map_or(0, |shared| shared.table.row(part.partition).index.saturating_sub(1));
+            let Membership { index: join, nodes } = replica.log.members().clone();
+            let members = Membership { index: join.min(index), nodes };
+            let log = Replica::from_snapshot(LogSnapshot { index, members, led_by: Ballot::SHARED });
+            if let Some(replica) = self.all.get_mut(part.partition) {
+                replica.log = log;
+            }
+            ctx.emit(messages::Event::ReplicaDamaged(part.partition));
+            self.discard_diverged(ctx, part.partition, from);
+        }
     }
 
     /// Adds decided parts to the log of a damaged replica (invariant 3). Returns false if there is none that

@@ -19,6 +19,8 @@ pub(in crate::replication) struct Sharing {
     pub(super) forgotten: BTreeSet<PartitionId>,
     /// The partitions whose replicas differ.
     pub(super) disputed: Vec<PartitionId>,
+    /// The replicas that a repaired directory has had ahead of their shared logs, each with its index then.
+    pub(super) recovered_ahead: BTreeMap<PartitionId, Index>,
     pub(super) next_joins: Time,
     /// When `tend_shared_logs` is due, apart from its regular calls.
     pub(in crate::replication) next_tending: Option<Time>,

@@ -176,3 +176,33 @@ fn a_salvage_names_the_partitions_that_its_survivor_was_still_fetching() {
     assert!(report.partitions == 4 && report.out_of_step.contains(&missed), "{report:?}");
     assert_has_all(&mut h, c, &keys);
 }
+
+#[test]
+fn a_recovered_replica_is_replaced_when_a_leader_hands_out_its_lost_indexes_again() {
+    let mut h = Hosts::with(1, Config { partitions: 1, ..config() }).formed_durable(3);
+    let mut keys = write_keys(&mut h, 1, "before", 3);
+    let [damaged, lagging, _] = h.roles();
+    h.write(damaged, "session");
+    h.advance_ms(1500);
+    h.cut_power(lagging);
+    h.write(damaged, LOST);
+    write_keys(&mut h, damaged, "after", 3);
+    h.advance_ms(500);
+    let node = h.at(damaged);
+    h.cut_all_power();
+    let replay = replay_with_damage(&mut h, damaged, Later::Checkpoints);
+    install_recovered(&mut h, damaged, node, replay);
+    h.mute(&[damaged], &[lagging], "Prepare");
+    h.restart(&[damaged, lagging]);
+    assert!(h.has_applied(damaged, LOST) && !h.has_applied(lagging, LOST));
+
+    h.step_until("the lagging member leads", |h| h.leads(lagging));
+    let first = h.put(lagging, "first");
+    h.until("the replica is replaced", |h| h.replica(damaged).is_some() && !h.has_applied(damaged, LOST));
+    h.heal();
+    h.reply(first);
+    keys.extend(write_keys(&mut h, lagging, "later", 12));
+    h.advance_ms(1000);
+    assert!(keys.iter().all(|key| h.has_applied(damaged, key) && h.has_applied(lagging, key)));
+    h.cluster.check_all_records().expect("the replicas are equal");
+}
