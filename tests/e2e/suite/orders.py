@@ -15,6 +15,7 @@ import traceback
 import urllib.error
 import urllib.request
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
@@ -117,6 +118,8 @@ def buy(kv, name):
             return
         tenant, customer, order_id = choices.choice(TENANTS), choices.choice(CUSTOMERS), f"{name}-{number}"
         key, items = shop.key_of(tenant, "order", order_id), choices.choices(list(PRICES), [8, 8, 1], k=3)
+        if number == 0:
+            items = ["truffle"] * (STOCK["truffle"] + 1)
         is_paid = choices.random() < 0.7
         try:
             retry(checkout.place, kv, tenant, customer, order_id, items, PAY_WITHIN_S)
@@ -128,6 +131,24 @@ def buy(kv, name):
         promised[key] = pay(tenant, order_id) if is_paid else "cancelled"
         if is_paid and number % 5 == 0:
             assert pay(tenant, order_id) == promised[key]
+
+
+def rush(kv):
+    """One customer places twice as many orders as it may, all at once, and then pays."""
+
+    def place(order_id):
+        try:
+            return retry(checkout.place, kv, "acme", "cy", order_id, ["apple"], 3600)["id"]
+        except checkout.RefusedError:
+            seen["at the limit"] += 1
+            return None
+
+    with ThreadPoolExecutor() as pool:
+        ids = [f"rush-{number}" for number in range(2 * checkout.UNPAID_ORDERS_MAX)]
+        placed = [order_id for order_id in pool.map(place, ids) if order_id]
+    assert len(placed) == checkout.UNPAID_ORDERS_MAX, placed
+    for order_id in placed:
+        promised[shop.key_of("acme", "order", order_id)] = pay("acme", order_id)
 
 
 def stall(kv):
@@ -197,7 +218,15 @@ def main():
             for kind, values in (("price", PRICES), ("stock", STOCK))
             for item, value in values.items()
         )
-        tasks = [(buy, kv, "a"), (buy, kv, "b"), (buy, kv, "c"), (stall, kv), (audit_ring, kv), (audit_index,)]
+        tasks = [
+            (buy, kv, "a"),
+            (buy, kv, "b"),
+            (buy, kv, "c"),
+            (rush, kv),
+            (stall, kv),
+            (audit_ring, kv),
+            (audit_index,),
+        ]
         threads = [threading.Thread(target=task, args=arguments) for task, *arguments in tasks]
         for thread in threads:
             thread.start()
