@@ -96,7 +96,8 @@ pub fn is_of_every_change(position: &[u8]) -> bool {
 fn split_assembly(content: &[u8]) -> Option<(&[u8], Assembly)> {
     let (is_consistent, rest) = content.split_last()?;
     let (rest, slots) = rest.split_last_chunk()?;
-    let slots_bytes = usize::try_from(u32::from_le_bytes(*slots)).ok()?.checked_mul(SLOT_BYTES)?;
+    let slots = usize::try_from(u32::from_le_bytes(*slots)).ok().filter(|slots| *slots >= SLOTS_MIN)?;
+    let slots_bytes = slots.checked_mul(SLOT_BYTES)?;
     let (position, slots) = rest.split_at_checked(rest.len().checked_sub(slots_bytes)?)?;
     let mut assembly = Assembly { is_consistent: *is_consistent == 1, ..Assembly::default() };
     for slot in slots.as_chunks::<SLOT_BYTES>().0 {
