@@ -45,6 +45,8 @@ fn a_node_that_remembers_its_members_creates_no_ring_until_they_have_ended() {
     signal(&[&second, &third], "CONT");
     wait("it is back in its ring", || first.run_cli(&["get", "owner"]) == (Some(0), "ann\n".to_owned()));
 
+    // The last one would otherwise have the time to see the others end, and to remove its own file.
+    signal(&[&first, &second, &third], "STOP");
     drop((first, second, third));
     let first = launch::ready(spawn(ips[0], ips[0], &state));
     assert_eq!(first.run_cli(&["get", "owner"]).0, Some(3));
