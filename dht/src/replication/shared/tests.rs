@@ -71,3 +71,22 @@ fn a_replica_that_is_out_of_step_ranks_below_the_others_whatever_it_has_promised
     assert!(recency(19, 2) < recency(21, 2) && recency(21, 2) < recency(20, 1));
     assert!(recency(20, 1) < recency(20, 2));
 }
+
+#[test]
+fn a_partition_takes_a_joint_entry_only_while_it_leads_in_a_shared_log() {
+    let can_propose = |replica: Partition| {
+        assert!(replica.log.is_serving());
+        let mut replicas = Replicas::default();
+        replicas.all.insert(PARTITION, replica);
+        replicas.can_propose_together(&[PARTITION])
+    };
+    let (mut process, mut out) = (ProcessState::new(nodes()[0]), Outbox::default());
+    let mut own = Replica::bootstrap(vec![process.me]);
+    own.campaign(&mut process, &mut out);
+    own.replicate(&process, &mut out);
+    assert!(!can_propose(Partition::new(PARTITION, own, Records::default())));
+
+    let mut replica = joined(10, 10, 1);
+    replica.log.lead_shared(&process, &mut out);
+    assert!(can_propose(replica));
+}

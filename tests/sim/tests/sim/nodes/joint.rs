@@ -251,20 +251,3 @@ fn a_full_ring_refuses_a_joint_commit_that_adds_data_but_not_one_that_deletes() 
     commit(&mut h, 2, one_call(vec![delete("a"), delete("b")]));
     assert_eq!((value(&mut h, "a"), value(&mut h, "b")), (None, None));
 }
-
-#[test]
-fn a_joint_commit_that_arrives_after_the_release_of_its_only_partition_is_declined() {
-    let mut h = warmed(Hosts::with(1, Config { partitions: 1, ..config() }).formed(3));
-    let [leader, gateway, other] = h.roles();
-    let hold = h.hold(&[gateway], &[leader, other], |message| {
-        matches!(message, Message::Attempt { op: PartitionOp::Execute(_, Action::ConcludeJointly(_)), .. })
-    });
-    let request = submit(&mut h, gateway, one_call(transfer()));
-    h.advance_ms(20);
-    let change = Change::Put { value: Value::bytes(&vec![7; 300_000]), condition: Condition::Always };
-    assert_matches!(h.call(leader, Request::Change { key: name("large"), change }), Reply::Changed { .. });
-    assert!(h.leads(leader) && h.log(leader).shared_log().is_none());
-    h.cluster.release(hold);
-    assert!(h.reply(request).as_ref().is_some_and(is_committed));
-    assert_eq!((value(&mut h, "b"), counts(&mut h)), (Some(Value::int(1)), (3, 1)));
-}
