@@ -73,7 +73,12 @@ def call(kv: kvnode.Client, operation: str, key: str, items: int) -> int:
         kv.put(key, raw(items))
     elif operation == "Increment":
         names = list(keys)
-        kv.transaction(lambda tx: len([tx.incr(name) for name in names]))
+
+        def increment(tx: kvnode.PlainTransaction) -> None:
+            for name in names:
+                tx.incr(name)
+
+        kv.transaction(increment)
     elif operation == "Put":
         kv.put(key, document(items))
     elif operation == "WriteMany":

@@ -1,5 +1,6 @@
 //! One interface to the plain keys and to the keys of a collection.
 
+mod in_transaction;
 mod listing;
 mod pages;
 mod prefix;

@@ -12,7 +12,6 @@ mod items;
 mod log;
 mod plain;
 mod points;
-mod ranges;
 mod retries;
 mod run;
 mod unsent;

@@ -11,6 +11,7 @@
 
 pub(crate) mod boots;
 mod capabilities;
+pub(crate) mod check_step;
 pub(crate) mod closure;
 mod conditions;
 pub(crate) mod disk;
@@ -141,7 +142,7 @@ pub(crate) struct Context {
     /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
     pub(crate) lock_waits: Vec<PartitionId>,
     /// The checks of listed ranges, on their way from a coordinator to a sweep, or back.
-    pub(crate) range_checks: VecDeque<crate::sweep::CheckStep>,
+    pub(crate) range_checks: VecDeque<check_step::CheckStep>,
     pub(crate) reserved_ranges: reserved_ranges::ReservedRanges,
     /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a
     /// time.

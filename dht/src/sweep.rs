@@ -22,6 +22,7 @@ mod lookup;
 pub(crate) mod scan;
 
 use crate::context::Context;
+use crate::context::check_step::CheckStep;
 use crate::context::timing::Timing;
 use crate::partition::find::limited;
 use core::time::Duration;
@@ -102,13 +103,6 @@ impl SweepCaller {
             }
         }
     }
-}
-
-/// The sweep of a coordinator's job, which the node passes between the two.
-#[derive(Debug)]
-pub(crate) enum CheckStep {
-    Begin(u64, Box<Scan>),
-    Ended(u64, Box<Reply>),
 }
 
 /// A sweep that waits for replies.

@@ -39,10 +39,10 @@ mod reservations;
 mod results;
 
 use crate::context::Context;
+use crate::context::check_step::CheckStep;
 use crate::context::memory::MemoryUsage;
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter};
 use crate::replication::Replicas;
-use crate::sweep::CheckStep;
 use coordinator::{Coordinator, CoordinatorOutput, TxCall};
 use core::time::Duration;
 use inquiry::Inquiry;

@@ -10,7 +10,7 @@
 //!    another version.
 
 use crate::peer::PeerWireError;
-use messages::listed::LISTED_RANGES_MAX;
+use messages::tx::listed::LISTED_RANGES_MAX;
 use messages::tx::{TxLog, TxLogTrailer};
 use std::borrow::Cow;
 
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_log_with_ranges_keeps_its_bytes_and_needs_no_key() {
-        use messages::listed::{ListedRange, ReadPoints};
+        use messages::tx::listed::{ListedRange, ReadPoints};
         let point = |id, recovery_id, version| (ring::PartitionId(id), ReadPoint { recovery_id, version });
         let points = ReadPoints::earliest(vec![point(0, 0, 6), point(1, 2, 5)]);
         let (asked, passed) = (store::collection::KeyRange::all(), store::collection::KeyRange::prefix(b"a"));

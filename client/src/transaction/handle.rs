@@ -137,7 +137,7 @@ impl Transaction {
     }
 
     /// As [`Run::read_range`].
-    pub(super) async fn read_range(&self, range: ItemRange) -> Result<ItemRangeResult, Error> {
+    pub(crate) async fn read_range(&self, range: ItemRange) -> Result<ItemRangeResult, Error> {
         let mut run = self.run.lock().await;
         run.as_mut().ok_or_else(has_ended)?.read_range(self.collection.as_deref(), range).await
     }

@@ -9,9 +9,8 @@
 use super::draft::Turn;
 use super::log::{OPERATIONS_PER_CALL_MAX, Reads, check_answers, keep_reads};
 use super::points::Decider;
-use super::ranges::covers;
 use super::retries::Retry;
-use super::unsent::Unsent;
+use super::unsent::{Unsent, covers};
 use crate::attempts::Effect;
 use crate::batch::{Answer, Answers, Operation};
 use crate::collection::Collection;

@@ -5,8 +5,7 @@
 use super::failure::not_committed;
 use super::log::{Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
 use super::points::LARGE_COMMIT_BYTES;
-use super::ranges::covers;
-use super::unsent::Unsent;
+use super::unsent::{Unsent, covers};
 use crate::batch::{Answer, Answers, Operation};
 use crate::error::Error;
 use prost::Message;

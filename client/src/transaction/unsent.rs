@@ -5,6 +5,7 @@ use crate::batch::Operation;
 use crate::{Data, Value};
 use proto::client_api::value_from_wire;
 use proto::operations::OperationKind;
+use proto::v1::ItemRange;
 use std::collections::{BTreeMap, VecDeque};
 
 /// For each key, an unconditional put, additions, or both in that order.
@@ -72,4 +73,13 @@ impl Unsent {
 fn amount(operation: &Operation) -> Option<Data> {
     let OperationKind::AddOnNumber(addition) = &operation.kind else { return None };
     Some(value_from_wire(addition.by.clone()).ok()?.decode())
+}
+
+/// Whether a key has the prefix of a range, and lies between its bounds.
+pub(super) fn covers(range: &ItemRange, key: &str) -> bool {
+    let (low, high) =
+        if range.reverse { (&range.before, &range.after) } else { (&range.after, &range.before) };
+    key.starts_with(&range.prefix)
+        && (low.is_empty() || low.as_str() < key)
+        && (high.is_empty() || key < high.as_str())
 }

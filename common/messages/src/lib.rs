@@ -20,7 +20,6 @@ pub mod item_log;
 pub mod key_watch;
 pub mod keys;
 pub mod link;
-pub mod listed;
 pub mod message;
 pub mod options;
 pub mod page_merge;

@@ -13,7 +13,7 @@
 
 use crate::cut::ClientSnapshotId;
 use crate::find::Found;
-use crate::listed::ScanRole;
+use crate::tx::listed::ScanRole;
 use core::time::Duration;
 use filter::FilterSource;
 use filter::selector::Selector;

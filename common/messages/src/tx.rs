@@ -10,7 +10,9 @@
 //!
 //! Source: Scalaris' transaction log; `docs/design/transactions.md`.
 
-use crate::listed::ListedRange;
+pub mod listed;
+
+use listed::ListedRange;
 use ring::{PartitionId, RingId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

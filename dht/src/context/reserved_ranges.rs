@@ -6,7 +6,7 @@
 
 use crate::config::Config;
 use core::time::Duration;
-use messages::listed::{RangeReservation, covers};
+use messages::tx::listed::{RangeReservation, covers};
 use ring::Time;
 use store::Key;
 use store::collection::KeyRange;

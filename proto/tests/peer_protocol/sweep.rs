@@ -10,7 +10,6 @@ use messages::cut::{
     ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
 use messages::find::Found;
-use messages::listed::{ListedRange, RangeCheck, RangeReservation, ReadPoints, ScanRole};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::options::Options;
 use messages::partition_set::PartitionSet;
@@ -19,6 +18,7 @@ use messages::scan::{At, Folders, Order, Scan, ScanPage, ScanPlan, ScanSpace, Sh
 use messages::stale::{StaleAnswer, StaleData, StaleTarget};
 use messages::sweep::{ScanReply, ScanRequest};
 use messages::tx::Turn;
+use messages::tx::listed::{ListedRange, RangeCheck, RangeReservation, ReadPoints, ScanRole};
 use ring::PartitionId;
 use store::collection::{KeyRange, PageBudget};
 use store::transaction::commit_id::ReadPoint;

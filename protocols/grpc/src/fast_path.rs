@@ -268,7 +268,7 @@ impl KvCall<'_> {
                 let api = api.for_handler(&responder, caller);
                 return responder.run_here(async move { Ok(api.execute_items(request).await?) });
             }
-            Ok(request) if crate::item_ranges::lists_or_forgets(&request) => {
+            Ok(request) if crate::transaction_fields::lists_or_forgets(&request) => {
                 let (parent, api) = (responder.parent, api.for_handler(&responder, caller));
                 return responder
                     .run_here(async move { Ok(api.execute_with_ranges(parent, request).await?) });

@@ -4,6 +4,7 @@ use crate::GrpcApi;
 use crate::documents::count;
 use crate::items::{invalid, invalid_item, take_item};
 use crate::limits::check_operations;
+use crate::transaction_fields::is_range;
 use crate::transactions::{response, value_bytes};
 use errors::Diagnostic;
 use messages::scan::Shows;
@@ -20,17 +21,6 @@ use telemetry::traces::TraceParent;
 
 /// The most ranges in one call. Each returns up to a page.
 const RANGES_MAX: usize = 16;
-
-fn is_range(operation: &v1::Operation) -> bool {
-    operation.item.as_ref().is_some_and(|item| item.range.is_some())
-}
-
-/// Whether a call of `Execute` on plain keys needs more than the core: it lists, or its log is to lose its
-/// writes.
-#[inline]
-pub(crate) fn lists_or_forgets(r: &v1::ExecuteRequest) -> bool {
-    r.forgets_writes || r.operations.last().is_some_and(is_range)
-}
 
 impl GrpcApi {
     /// Takes the operations that read ranges off the end of a call's.
@@ -72,7 +62,7 @@ impl GrpcApi {
         })
     }
 
-    /// Serves a call for which [`lists_or_forgets`] holds.
+    /// Serves a call for which `lists_or_forgets` holds.
     pub(crate) async fn execute_with_ranges(
         &self,
         parent: Option<TraceParent>,

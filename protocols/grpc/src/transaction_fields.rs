@@ -94,3 +94,14 @@ pub(crate) fn decode_log(account: &Account, log: &[u8], is_repeated: bool) -> Re
     }
     Ok(log)
 }
+
+pub(crate) fn is_range(operation: &v1::Operation) -> bool {
+    operation.item.as_ref().is_some_and(|item| item.range.is_some())
+}
+
+/// Whether a call of `Execute` on plain keys needs more than the core: it lists, or its log is to lose its
+/// writes.
+#[inline]
+pub(crate) fn lists_or_forgets(r: &v1::ExecuteRequest) -> bool {
+    r.forgets_writes || r.operations.last().is_some_and(is_range)
+}

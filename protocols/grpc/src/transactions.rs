@@ -3,8 +3,7 @@
 //! Between calls, a transaction exists only as the log that the client carries, so any node serves any call.
 
 use super::kv::{BatchResults, Finisher};
-use super::transaction_fields::{commit_id_bytes, decode_log};
-use crate::item_ranges::lists_or_forgets;
+use super::transaction_fields::{commit_id_bytes, decode_log, lists_or_forgets};
 use crate::limits::{check_operations, refusal_of_unread};
 use crate::{GrpcApi, RpcResult, channel_retries, commits};
 use http_server::protocol::OverConnectionLimit;

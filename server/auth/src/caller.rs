@@ -347,7 +347,7 @@ impl Caller {
     }
 
     fn authorize_scan(&self, scan: &Scan) -> Result<(), Diagnostic> {
-        if let Some(messages::listed::ScanRole::Listing(Some(reservation))) = &scan.role {
+        if let Some(messages::tx::listed::ScanRole::Listing(Some(reservation))) = &scan.role {
             self.authorize_in_request(Permission::Write(Scope::Range(&reservation.span).common_prefix()))?;
         }
         let span = Scope::Range(&scan.span);

@@ -144,7 +144,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::TooManyRanges => Diagnostic::new(
             errors::TOO_MANY_KEYS,
             "the transaction lists too many ranges of plain keys; nothing was applied",
-            format!("the limit is {}", messages::listed::LISTED_RANGES_MAX),
+            format!("the limit is {}", messages::tx::listed::LISTED_RANGES_MAX),
             "list a common prefix once, or split it into several transactions",
         ),
         Failure::PointUnfit => Diagnostic::new(

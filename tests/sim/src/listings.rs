@@ -9,10 +9,10 @@ pub mod serial;
 
 pub(crate) use clients::ListingClients;
 
-use messages::listed::{ListedRange, RangeReservation, ReadPoints, ScanRole};
 use messages::page_merge::PageMerge;
 use messages::scan::{Scan, ScanPage, ScanSpace, Shows};
 use messages::tx::Turn;
+use messages::tx::listed::{ListedRange, RangeReservation, ReadPoints, ScanRole};
 use messages::{Reply, Request};
 use ring::PartitionId;
 use serial::Seen;

@@ -3,9 +3,9 @@
 use super::{MutantNode, Rule};
 use messages::Message;
 use messages::find::Found;
-use messages::listed::{ReadPoints, ScanRole};
 use messages::message::{AttemptResult, PartitionOp};
 use messages::scan::ScanSpace;
+use messages::tx::listed::{ReadPoints, ScanRole};
 use std::sync::Arc;
 use store::Action;
 use store::key::LISTING_FLAG;

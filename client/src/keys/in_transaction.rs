@@ -1,8 +1,7 @@
 //! Lists and counts keys of either kind in a transaction.
 
-use super::handle::Transaction;
 use crate::error::{Error, THE_CLIENT};
-use crate::{Entry, Listing};
+use crate::{Entry, Listing, Transaction};
 use proto::client_api::value_from_wire;
 use proto::v1::{ItemRange, ItemRangeResult, RangeItem};
 
@@ -125,13 +124,4 @@ fn range_of(listing: Listing<'_>) -> Result<ItemRange, Error> {
         filter: listing.filter.map(|filter| filter.0.clone()),
         ..ItemRange::default()
     })
-}
-
-/// Whether a key has the prefix of a range, and lies between its bounds.
-pub(super) fn covers(range: &ItemRange, key: &str) -> bool {
-    let (low, high) =
-        if range.reverse { (&range.before, &range.after) } else { (&range.after, &range.before) };
-    key.starts_with(&range.prefix)
-        && (low.is_empty() || low.as_str() < key)
-        && (high.is_empty() || key < high.as_str())
 }
