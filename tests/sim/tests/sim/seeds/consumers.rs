@@ -94,7 +94,7 @@ fn a_marked_copy_has_whole_transactions_through_moves_resumes_trims_and_an_upgra
     for replicas in [3, 5] {
         for storage in [Storage::Durable, Storage::Upgrade] {
             consume_with(
-                2..5,
+                1..7,
                 (Profile::Crash, Scenario::Transactions, storage),
                 replicas,
                 &["marked batches"],
