@@ -1,7 +1,7 @@
 //! What a partition can tell about the ranges of plain keys that transactions have listed.
 //!
 //! Such a transaction takes effect when it holds all its locks and begins to check its ranges, which is
-//! earlier than its decision. So nobody may read past its write intents. It says so with a shared lock on
+//! earlier than its decision. So no read may skip its write intents. It says so with a shared lock on
 //! `LISTING_FLAG`, in each partition where it may write, and in its decision partition.
 //!
 //! Source: `docs/design/transactions.md`, "Listing plain keys".

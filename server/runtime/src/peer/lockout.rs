@@ -7,7 +7,7 @@
 //! Invariants:
 //! 1. A node is locked out if a handshake fails within `QUIET_AFTER` of its start. It stays so until none has
 //!    failed for that long.
-//! 2. Later failures are ignored, because anybody can cause one, and they must not affect a running node.
+//! 2. Later failures are ignored, because any host can cause one, and they must not affect a running node.
 
 use core::time::Duration;
 use tokio::time::Instant;
