@@ -94,6 +94,15 @@ impl Key {
             KeyRepr::Shared(bytes) => bytes,
         }
     }
+
+    /// The key's bytes, to change them. Its clones keep theirs.
+    #[inline]
+    pub(crate) fn as_bytes_mut(&mut self) -> &mut [u8] {
+        match &mut self.0 {
+            KeyRepr::Inline { len, bytes } => &mut bytes[..usize::from(*len)],
+            KeyRepr::Shared(bytes) => Arc::make_mut(bytes),
+        }
+    }
 }
 
 /// Compares two keys by their places in a listing.

@@ -137,14 +137,11 @@ impl KeyRange {
     pub fn prefix(prefix: &[u8]) -> KeyRange {
         // The end is the prefix plus one: "ab" ends before "ac". A last byte of 0xff carries over to the one
         // before it.
-        let mut end = prefix.to_vec();
-        while end.last() == Some(&0xff) {
-            end.pop();
-        }
-        let until = match end.last_mut() {
+        let until = match prefix.iter().rposition(|byte| *byte < 0xff) {
             Some(last) => {
-                *last += 1;
-                RangeEnd::Before(Key::new(&end))
+                let mut end = Key::new(&prefix[..=last]);
+                end.as_bytes_mut()[last] += 1;
+                RangeEnd::Before(end)
             }
             None => RangeEnd::Unbounded,
         };
@@ -227,6 +224,9 @@ mod tests {
         let key = |b: &[u8]| Key::new(b);
         assert_eq!(KeyRange::prefix(b"ab").until, RangeEnd::Before(key(b"ac")));
         assert_eq!(KeyRange::prefix(b"a\xff\xff").until, RangeEnd::Before(key(b"b")));
+        // This end is too long to be stored inline.
+        let long = |last: u8| [&[b'a'; 40][..], &[last]].concat();
+        assert_eq!(KeyRange::prefix(&long(b'b')).until, RangeEnd::Before(key(&long(b'c'))));
         assert_eq!(KeyRange::prefix(b"\xff").until, RangeEnd::Unbounded);
         assert_eq!(KeyRange::prefix(b"").until, RangeEnd::Unbounded);
         assert!(KeyRange::prefix(b"a\xff").contains(&key(b"a\xff\xff\xff")));
