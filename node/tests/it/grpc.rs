@@ -5,7 +5,7 @@
 use crate::common::faulty::{DEAD_KEY, Fault, FaultyNode, LOST_KEY, SILENT_KEY};
 use crate::common::launch::{self, Requests, eventually, wait};
 use crate::common::{http_get, http_post};
-use crate::routing::count;
+use crate::routing::{count, shared_leader};
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
 use harness::address::address;
 use messages::api::Phase;
@@ -145,24 +145,32 @@ async fn a_write_fails_over_from_an_endpoint_that_accepts_connections_and_stays_
     kv.put("k", Value::int(1)).await.unwrap();
 }
 
+/// The client loses the only node that it was given, or the leader to which it sends all writes.
 #[tokio::test]
 async fn the_client_fails_over_and_learns_the_ring() {
-    let [first, second, third] = launch::ring();
     let closed_port = format!("{}:8000", address());
-    let kv = Client::connect([closed_port.clone(), first.endpoint()]).await.unwrap();
-    let keys = || (0..32).map(|n| format!("k{n}"));
-    eventually("the client uses a node that it was not given", async || {
-        for key in keys() {
-            kv.put(&key, Value::int(1)).await.unwrap();
+    let keys = Vec::from_iter((0..32).map(|n| format!("k{n}")));
+    for loses_leader in [false, true] {
+        let mut nodes = launch::ring::<3>();
+        let leader = shared_leader(nodes.iter());
+        nodes.swap(0, leader);
+        let [leader, given, third] = nodes;
+        let kv = Client::connect([closed_port.clone(), given.endpoint()]).await.unwrap();
+        eventually("the client uses a node that it was not given", async || {
+            for key in &keys {
+                kv.put(key, Value::int(1)).await.unwrap();
+            }
+            [&leader, &third].iter().any(|node| count(node, "kvnode_operations_total", "\"change\"") > 0)
+        })
+        .await;
+        let (lost, _survivor) = if loses_leader { (leader, given) } else { (given, leader) };
+        lost.kill().unwrap();
+        for key in &keys {
+            // The client sees the connection close while it waits for the read. A write that races with that has
+            // an unknown outcome.
+            assert_eq!(kv.get(key).await.unwrap().unwrap().value, Value::int(1));
+            kv.put(key, Value::int(2)).await.unwrap();
         }
-        [&second, &third].iter().any(|node| count(node, "kvnode_operations_total", "\"change\"") > 0)
-    })
-    .await;
-    first.kill().unwrap();
-    for key in keys() {
-        // The read comes first, because a write that meets the broken connection has an unknown outcome.
-        assert_eq!(kv.get(&key).await.unwrap().unwrap().value, Value::int(1));
-        kv.put(&key, Value::int(2)).await.unwrap();
     }
     let e = Client::connect([closed_port]).await.unwrap_err();
     assert!(matches!(&e, Error::CannotConnect { tried } if tried.len() == 1), "{e:?}");

@@ -5,6 +5,7 @@ use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, eventually};
 use client::{Client, Operation, Value};
 use harness::address::address;
+use harness::poll::ensure;
 use harness::process::Node;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,6 +23,19 @@ pub(crate) fn count(node: &Node, metric: &str, label: &str) -> u64 {
     let page = node.http_get("/metrics").unwrap().body;
     let samples = page.lines().filter(|line| line.starts_with(metric) && line.contains(label));
     samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// Waits until all partitions of a ring of up to three share a log, and returns the index of its leader.
+pub(crate) fn shared_leader<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -> usize {
+    launch::wait_for("one node leads all partitions in a shared log", || {
+        let has_all =
+            |node: &Node, metric: &str| count(node, metric, "") == count(node, "kvnode_partitions ", "");
+        ensure(nodes.clone().all(|node| has_all(node, "kvnode_partitions_joined ")), || {
+            "some have not joined".to_owned()
+        })?;
+        let leader = nodes.clone().position(|node| has_all(node, "kvnode_partitions_led "));
+        leader.ok_or_else(|| "no node leads them all".to_owned())
+    })
 }
 
 async fn add_to_each_key(kv: &Client) {
