@@ -25,7 +25,7 @@ pub enum HistoryRead {
     Summary(PartitionId),
     /// The events of a plain key.
     Key(KeyEventsQuery),
-    /// The end of this partition's log. Needs protocol 10.
+    /// The end of this partition's log, if a sweep has left it out. Needs protocol 10.
     End(PartitionId),
 }
 

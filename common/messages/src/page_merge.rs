@@ -61,6 +61,7 @@ impl PageMerge {
         self.page.plan.add(part.plan);
         self.page.loose.add(part.loose);
         self.page.read_points.extend(part.read_points);
+        self.page.ends.extend(part.ends);
         self.add_folders(part.folders);
         self.page.found.reserve(part.found.len());
         for found in part.found {

@@ -139,7 +139,7 @@ pub struct Scan {
     pub at: At,
     /// The limits of the page. A value that alone exceeds the limit on bytes is left unresolved.
     pub budget: PageBudget,
-    /// Set if it is a part of a transaction.
+    /// Set if it serves a transaction or a watch.
     pub role: Option<ScanRole>,
 }
 
@@ -159,6 +159,12 @@ impl Scan {
             budget,
             role,
         }
+    }
+
+    /// Asks all leaders for the ends of their logs.
+    pub fn of_ends() -> Scan {
+        let scan = Scan::new(ScanSpace::Plain, KeyRange::all(), PageBudget { keys_max: 1, bytes_max: 1 });
+        Scan { role: Some(ScanRole::Ends), ..scan }
     }
 
     /// The collection that it reads, if any.
@@ -357,6 +363,8 @@ pub struct ScanPage {
     pub plan: ScanPlan,
     /// For [`ScanRole::Listing`], the position of each partition before it was read.
     pub read_points: Vec<(PartitionId, ReadPoint)>,
+    /// For [`ScanRole::Ends`], the last decided entry of each partition.
+    pub ends: Vec<(PartitionId, Index)>,
 }
 
 impl ScanPage {
@@ -364,7 +372,7 @@ impl ScanPage {
     pub fn size_bytes(&self) -> usize {
         let folder_bytes: usize = self.folders.iter().map(|(name, _)| 24 + name.as_bytes().len()).sum();
         folder_bytes
-            + 10 * self.read_points.len()
+            + 10 * (self.read_points.len() + self.ends.len())
             + self.found.iter().map(|found| 16 + found.item.size_bytes()).sum::<usize>()
     }
 

@@ -5,6 +5,7 @@
 use crate::partition_set::PartitionSet;
 use crate::scan::{Scan, ScanPage};
 use core::time::Duration;
+use paxos::Index;
 use serde::{Deserialize, Serialize};
 
 /// The result of a scan of all partitions.
@@ -18,6 +19,19 @@ pub struct Swept {
     pub partitions: usize,
     /// The age of the oldest replica that was read, if it is known. It is zero unless the scan is stale.
     pub age: Option<Duration>,
+}
+
+impl Swept {
+    /// The result of [`Scan::of_ends`], by partition. The missing ones have `None`.
+    pub fn ends(&self) -> Vec<Option<Index>> {
+        let mut ends = vec![None; self.partitions];
+        for (partition, end) in &self.page.ends {
+            if let Some(slot) = ends.get_mut(partition.index()) {
+                *slot = Some(*end);
+            }
+        }
+        ends
+    }
 }
 
 /// Asks a node to read those of some partitions that it can.

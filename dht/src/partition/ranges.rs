@@ -66,6 +66,7 @@ impl BlockedScan {
         match self.scan.role.as_ref()? {
             ScanRole::Listing(reservation) => Some(reservation.as_ref()?.turn.started_us),
             ScanRole::Check(check) => Some(check.started_us),
+            ScanRole::Ends => None,
         }
     }
 }

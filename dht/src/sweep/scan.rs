@@ -206,6 +206,9 @@ impl SweepPart {
 
     /// Reads partitions until the work is used up, or no further one is ready.
     fn run(&mut self, ctx: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
+        if let Some(ScanRole::Ends) = self.asker.request.scan.role {
+            return self.read_ends(ctx, replicas, work_left);
+        }
         while *work_left > 0 {
             if self.merge.scan().space == ScanSpace::Collections {
                 let Some(id) = self.unread.pop(ctx, replicas, &mut self.age) else { return };
@@ -231,6 +234,21 @@ impl SweepPart {
             };
             self.read_group(ctx, replicas, group, work_left);
         }
+    }
+
+    /// Like `run`, for the ends of the logs.
+    fn read_ends(&mut self, ctx: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
+        let mut ends = Vec::new();
+        while *work_left > 0
+            && let Some(id) = self.unread.pop(ctx, replicas, &mut self.age)
+        {
+            *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
+            if let Some(p) = replicas.for_scan(id, At::Current) {
+                ends.push((id, p.log.chosen()));
+                self.covered.insert(id);
+            }
+        }
+        self.merge.add(ScanPage { ends, ..ScanPage::default() });
     }
 
     /// Takes as many partitions as are ready, and are expected to fit into the slice.

@@ -99,7 +99,11 @@ pub(crate) fn scans() -> Vec<(String, Message)> {
         started_us: 8,
     };
     let listed = ScanReply { page: ScanPage { read_points, ..ScanPage::default() }, ..ScanReply::default() };
+    let ends = ScanPage { ends: vec![(PartitionId(2), 9)], ..ScanPage::default() };
+    let ends = ScanReply { page: ends, ..ScanReply::default() };
     let samples = [
+        ("ends", with_role(ScanRole::Ends)),
+        ("ends-reply", Message::ScanReply(Options(()), Box::new(ends))),
         ("listing", with_role(ScanRole::Listing(Some(RangeReservation { span, turn }.into())))),
         ("check", with_role(ScanRole::Check(check.into()))),
         ("read-points", Message::ScanReply(Options(()), Box::new(listed))),

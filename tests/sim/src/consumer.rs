@@ -139,6 +139,8 @@ impl Consumer {
             if self.watch.position.as_ref().is_some_and(|position| !position.is_listing()) {
                 self.following_since.get_or_insert(at);
             }
+        } else if let Reply::Swept(swept) = &reply {
+            self.on_swept(swept);
         } else if let Reply::History(answer) = &reply
             && let HistoryAnswer::End(end) = **answer
         {

@@ -188,13 +188,15 @@ pub struct RangeCheck {
     pub started_us: u64,
 }
 
-/// What a scan of the current plain keys does for a transaction.
+/// What a scan of the current plain keys does for a transaction, or for a watch of whole transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScanRole {
     /// It lists or counts, and its page has the read points.
     Listing(Option<Arc<RangeReservation>>),
     /// It reads no keys. Its page has at least one key if a range has changed, or may have.
     Check(Arc<RangeCheck>),
+    /// It reads no keys. Its page has the ends of the logs. Only a sweep serves it.
+    Ends,
 }
 
 impl ScanRole {
@@ -206,6 +208,7 @@ impl ScanRole {
         match self {
             ScanRole::Listing(reservation) => reservation.as_ref().map_or(0, |own| own.span.size_bytes()),
             ScanRole::Check(check) => check.ranges.iter().map(of_range).sum(),
+            ScanRole::Ends => 0,
         }
     }
 }

@@ -16,6 +16,8 @@ use dht::assembler::{Assembler, AssemblyLimits};
 use messages::Request;
 use messages::history::HistoryRead;
 use messages::key_watch::{Assembly, EventKind, KeyChanges, WatchEvent, has_prefix};
+use messages::scan::Scan;
+use messages::sweep::Swept;
 use paxos::Index;
 use ring::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +45,8 @@ pub(super) struct Whole {
 #[derive(Debug)]
 struct Assembling {
     assembler: Assembler,
-    /// The ends of the logs that were read so far.
-    ends: Vec<Index>,
+    /// The ends of the logs that were read so far, by partition. It is empty before the sweep.
+    ends: Vec<Option<Index>>,
     /// The events that were delivered ahead of the position. The other checks get them when it has passed
     /// them.
     ahead: Vec<(PartitionId, WatchEvent)>,
@@ -116,19 +118,27 @@ impl Consumer {
     /// Its next request, once it assembles.
     pub(super) fn whole_request(&self) -> Option<Request> {
         let Assembling { assembler, ends, .. } = self.assembling()?;
-        Some(match self.partitions.all().nth(ends.len()) {
-            Some(partition) if assembler.needs_ends() => {
-                Request::History(Box::new(HistoryRead::End(partition)))
-            }
-            Some(_) | None => Request::WatchKeys(Box::new(assembler.request(&self.watch))),
+        if !assembler.needs_ends() {
+            return Some(Request::WatchKeys(Box::new(assembler.request(&self.watch))));
+        }
+        Some(match self.partitions.all().zip(ends).find(|(_, end)| end.is_none()) {
+            Some((partition, _)) => Request::History(Box::new(HistoryRead::End(partition))),
+            None => Request::ScanKeys(Box::new(Scan::of_ends())),
         })
     }
 
+    pub(super) fn on_swept(&mut self, swept: &Swept) {
+        let Some(watch) = self.whole.as_mut().and_then(|whole| whole.watch.as_mut()) else { return };
+        watch.ends = swept.ends();
+        watch.set_ends_if_complete();
+    }
+
+    /// Takes the end of the first partition that the sweep has left out.
     pub(super) fn on_end(&mut self, end: Index) {
         let Some(watch) = self.whole.as_mut().and_then(|whole| whole.watch.as_mut()) else { return };
-        watch.ends.push(end);
-        if watch.ends.len() == self.partitions.all().len() {
-            watch.assembler.set_ends(&core::mem::take(&mut watch.ends));
+        if let Some(slot) = watch.ends.iter_mut().find(|slot| slot.is_none()) {
+            *slot = Some(end);
+            watch.set_ends_if_complete();
         }
     }
 
@@ -243,6 +253,13 @@ fn has_version(copy: &Versions, key: &Key, version: Index) -> Option<bool> {
 }
 
 impl Assembling {
+    fn set_ends_if_complete(&mut self) {
+        if let Some(ends) = self.ends.iter().copied().collect::<Option<Vec<Index>>>() {
+            self.assembler.set_ends(&ends);
+            self.ends.clear();
+        }
+    }
+
     /// Notes a delivered event. Returns its transaction if a marked copy has had another event of that.
     fn note(&mut self, event: &WatchEvent) -> Result<Option<TxId>, String> {
         if self.last_entries.insert(event.name.clone(), event.index).is_some_and(|last| last > event.index) {

@@ -42,6 +42,9 @@ impl MutantNode {
                     *end = 0;
                 }
             }
+            Message::ScanReply(_, reply) if self.rule == Rule::WholeAwaitsEnds => {
+                reply.page.ends.iter_mut().for_each(|(_, end)| *end = 0);
+            }
             Message::TransactionPollReply(_, sent) => {
                 let mut reply = WatchReply::from((**sent).clone());
                 reply.reports.iter_mut().for_each(|report| self.mutate_places(report));

@@ -10,9 +10,11 @@ use dht::assembler::{Assembled, Assembler};
 use futures_util::future::join_all;
 use messages::history::{HistoryAnswer, HistoryRead};
 use messages::key_watch::Assembly;
+use messages::scan::Scan;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use ring::PartitionId;
+use runtime::budget::Work;
 use store::Index;
 use tokio::time::{Instant, timeout_at};
 
@@ -54,15 +56,27 @@ impl Whole {
 
 impl Api {
     /// The end of each partition's log, if all of them answer.
-    async fn log_ends(&self, count: usize) -> Option<Vec<Index>> {
+    async fn log_ends(&self) -> Option<Vec<Index>> {
         let node = &self.handle.for_node();
+        // A crowd of watchers could otherwise leave the nodes no room for the sweeps of listings.
+        let slot = self.account().enter(Work::Listing, false).await.ok()?;
+        let reply = node.request(Request::ScanKeys(Box::new(Scan::of_ends()))).await;
+        drop(slot);
+        let Ok(Reply::Swept(swept)) = reply else { return None };
+        let mut ends = swept.ends();
         let read = |partition: PartitionId| async move {
             let request = Request::History(Box::new(HistoryRead::End(partition)));
             let Ok(Reply::History(answer)) = node.request(request).await else { return None };
             if let HistoryAnswer::End(index) = *answer { Some(index) } else { None }
         };
-        let reads: Vec<_> = (0..).map(PartitionId).take(count).map(read).collect();
-        join_all(reads).await.into_iter().collect()
+        // A sweep waits for no election, and these reads do.
+        let missing: Vec<PartitionId> = swept.missing.iter().collect();
+        let reads: Vec<_> = missing.iter().copied().map(read).collect();
+        let answers = join_all(reads).await;
+        for (partition, end) in missing.into_iter().zip(answers) {
+            *ends.get_mut(partition.index())? = end;
+        }
+        ends.into_iter().collect()
     }
 }
 
@@ -123,7 +137,7 @@ impl ChangeWatcher {
         let wants_ends = self.unreachable == 0 && self.whole().assembler.needs_ends();
         let is_early = wants_ends && Instant::now() < self.whole().ends_due;
         if wants_ends && !is_early {
-            let ends = self.api.log_ends(self.position.indexes.len()).await;
+            let ends = self.api.log_ends().await;
             let whole = self.whole();
             whole.ends_due = Instant::now() + ENDS_INTERVAL;
             if let Some(ends) = ends {

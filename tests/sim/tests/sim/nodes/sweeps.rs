@@ -126,16 +126,28 @@ fn the_leaders_skip_the_rest_of_a_folder_in_both_directions() {
 
 #[test]
 fn a_deposed_leader_lists_nothing() {
+    sweep_at_deposed_leader(listing());
+}
+
+#[test]
+fn a_deposed_leader_gives_no_end_of_a_log() {
+    let swept = sweep_at_deposed_leader(Request::ScanKeys(Box::new(Scan::of_ends())));
+    assert!(swept.ends().iter().all(Option::is_none), "{swept:?}");
+}
+
+/// Checks that such a sweep reads no partition, and returns its result.
+fn sweep_at_deposed_leader(request: Request) -> Swept {
     let mut h = Hosts::with(2, sim::hosts::durable_config()).with_own_logs().formed_durable(3);
     let deposed = h.at(1);
     h.cluster.pause(deposed);
     h.isolate(1);
     write_keys(&mut h, 2, 40);
     assert!(h.node(1).partitions().any(|p| p.log.is_leader()));
-    let id = h.submit(1, listing());
+    let id = h.submit(1, request);
     h.cluster.resume(deposed).expect("no invariant is violated");
     let Some(Reply::Swept(swept)) = h.reply(id) else { panic!("the listing has failed") };
     assert_eq!(swept.missing.iter().count(), swept.partitions);
+    *swept
 }
 
 #[test]

@@ -6,7 +6,9 @@ use dht::Config;
 use dht::assembler::{Assembler, AssemblyLimits};
 use messages::key_watch::{Assembly, KeyWatch, WatchSource};
 use messages::message::PartitionOp;
+use messages::scan::Scan;
 use messages::{Message, Reply, Request};
+use ring::PartitionId;
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
 use store::history::{Rule, Rules, Scope};
@@ -54,6 +56,23 @@ impl Watcher {
             let reply = h.call(1, Request::WatchKeys(Box::new(self.assembler.request(&self.watch))));
             let Reply::KeyChanges(changes) = reply else { panic!("{reply:?}") };
             self.assembler.accept(*changes);
+        }
+    }
+}
+
+#[test]
+fn one_sweep_reads_the_ends_of_all_logs() {
+    for shares_logs in [false, true] {
+        let mut h = ring(shares_logs);
+        (0..20).for_each(|n| h.write(2, &format!("w/{n}")));
+        h.advance_ms(3000);
+        let reply = h.call(1, Request::ScanKeys(Box::new(Scan::of_ends())));
+        let Reply::Swept(swept) = reply else { panic!("{reply:?}") };
+        let ends = swept.ends();
+        assert!(swept.missing.is_empty() && swept.page.found.is_empty() && ends.len() == 16, "{swept:?}");
+        for (id, end) in (0..).map(PartitionId).zip(ends) {
+            let replica = h.node(2).partitions().find(|p| p.id == id);
+            assert_eq!(end, replica.map(|p| p.log.chosen()), "{id:?}");
         }
     }
 }
