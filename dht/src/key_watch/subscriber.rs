@@ -11,6 +11,7 @@ use super::waiting::Waiting;
 use crate::context::Context;
 use crate::replication::Replicas;
 use messages::api::{Failure, Reply, RequestId};
+use messages::compat::Capability;
 use messages::key_watch::{CURSOR_NOW, KeyWatch, PositionLoss, WatchPosition, WatchReply, WatchSource};
 use ring::{NodeId, Time};
 use std::collections::BTreeMap;
@@ -39,6 +40,11 @@ impl Subscriber {
         let Some(ring) = ctx.ring else {
             return ctx.reply(id, Reply::Failed(Failure::NotReady { phase: ctx.phase }));
         };
+        if matches!(watch.source, WatchSource::Transactions(_))
+            && !ctx.ring_has(Capability::WholeTransactions)
+        {
+            return ctx.reply(id, Reply::Failed(Failure::UpgradeNotFinished));
+        }
         // Widening the prefix to that of its rule makes all watchers of the rule share a feed. If this node
         // has not heard of the rule yet, the prefix stays as it is, and the leaders look the rule up.
         let rule = watch.source.rule().and_then(|(scope, prefix)| ctx.history_rules.covering(scope, prefix));

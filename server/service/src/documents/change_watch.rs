@@ -16,12 +16,11 @@ use super::watch_errors::{self, is_busy};
 use crate::Api;
 use crate::error::failure;
 use crate::watch_stats::OpenWatch;
-use auth::{Caller, Permission};
+use auth::Permission;
 use core::sync::atomic::Ordering;
 use core::time::Duration;
 use dht::assembler::{Assembler, AssemblyLimits};
 use messages::Failure;
-use messages::compat::Capability;
 use messages::key_watch::{
     Assembly, CURSOR_UNLISTED, EventKind, KeyChanges, KeyWatch, PositionLoss, Share, WatchEvent,
     WatchPosition, WatchSource,
@@ -127,8 +126,8 @@ impl Api {
         if !(1..=share.parts).contains(&share.part) || share.parts > partitions {
             return Err(watch_errors::unfit_share(share.part, share.parts, partitions));
         }
-        if whole_transactions {
-            self.check_whole_transactions(scope, share).await?;
+        if whole_transactions && (scope != Scope::Keys || share != Share::ALL) {
+            return Err(watch_errors::unfit_for_whole_transactions(scope));
         }
         let resumed = if positions.is_empty() {
             None
@@ -144,9 +143,18 @@ impl Api {
             events_max,
             ..KeyWatch::new(WatchSource::History(scope, common_prefix(&prefixes)), prefixes)
         };
-        let start = KeyWatch { is_probe: resumed.is_some(), ..watch.clone() };
+        let mut start = KeyWatch { is_probe: resumed.is_some(), ..watch.clone() };
+        if whole_transactions {
+            // This wakes the feed that the assembler will read, and fails before the upgrade is finished.
+            start.source = WatchSource::Transactions(common_prefix(&watch.prefixes));
+        }
         let lost = |loss| self.watch_lost(loss, scope, prefix, whole_transactions);
-        let current = self.poll_watch(start).await?.map_err(lost)?;
+        let current = match self.poll_watch(start).await {
+            Err(error) if whole_transactions && error.diagnostic().code == errors::UPGRADE_UNFINISHED => {
+                return Err(watch_errors::whole_transactions_unavailable());
+            }
+            polled => polled?.map_err(lost)?,
+        };
         let (mut position, mut assembly) = (current.position, Assembly::default());
         if let Some(resumed) = resumed {
             if resumed.0.ring != position.ring || resumed.0.indexes.len() != position.indexes.len() {
@@ -178,18 +186,6 @@ impl Api {
         let bytes = watcher.positions_bytes();
         self.account().with_room(|| watcher.memory.resize(bytes)).await?;
         Ok(watcher)
-    }
-
-    async fn check_whole_transactions(&self, scope: Scope, share: Share) -> Result<(), ApiError> {
-        if scope != Scope::Keys || share != Share::ALL {
-            return Err(watch_errors::unfit_for_whole_transactions(scope));
-        }
-        let level = self.on_behalf_of(Caller::default()).node_status().await?.durability.feature_level;
-        if level.has(Capability::WholeTransactions) {
-            Ok(())
-        } else {
-            Err(watch_errors::whole_transactions_unavailable())
-        }
     }
 
     /// The prefixes of the names that the caller may follow now.
