@@ -12,6 +12,7 @@ use crate::Api;
 use crate::error::failure;
 use crate::plain_keys::{PAGE_BYTES_MAX, page_keys};
 use crate::scan::{Fill, Page, ScanQuery};
+use core::time::Duration;
 use errors::{Diagnostic, duration_text, key_text};
 use messages::Failure;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
@@ -28,6 +29,9 @@ use store::transaction::commit_id::ReadPoint;
 use store::{Key, ObservedState, Record, Value};
 use telemetry::traces::TraceParent;
 use tokio::time::Instant;
+
+/// A range that was not read in time counts as too large only if its filter has examined this many keys.
+const LARGE_RANGE_KEYS: u64 = 100_000;
 
 /// What a transaction sees of a range.
 #[derive(Debug, Default)]
@@ -72,22 +76,22 @@ impl RangeView {
     }
 }
 
-/// The error for a range that was not read within `limit`.
-fn too_slow(query: &ScanQuery, limit: core::time::Duration) -> ApiError {
-    let cause = format!(
-        "reading the prefix \"{}\" has taken more than {}",
-        key_text(&query.prefix),
-        duration_text(limit)
-    );
-    // Without a filter, the work does not grow with the range, so the ring was slow and a retry can succeed.
-    if query.filter.is_none() {
-        let (message, fix) = ("the range was not read in time; nothing was applied", "try again");
+/// The error for a range that was not read within `limit`, during which a filter has examined
+/// `filtered_keys`.
+fn too_slow(prefix: &str, limit: Duration, filtered_keys: u64) -> ApiError {
+    let cause =
+        format!("reading the prefix \"{}\" has taken more than {}", key_text(prefix), duration_text(limit));
+    // Only a filter makes the work grow with the range. After little work, the ring was slow and a retry can
+    // succeed.
+    if filtered_keys < LARGE_RANGE_KEYS {
+        let message = "the range was not read in time; nothing was applied";
+        let fix = "try again; if that fails too, use a longer prefix or bounds, or read it in a snapshot";
         return Diagnostic::new(errors::NODE_BUSY, message, cause, fix).into();
     }
     Diagnostic::new(
         errors::TOO_MANY_KEYS,
         "the range is too large for a transaction; nothing was applied",
-        cause,
+        format!("{cause}, and its filter has examined {filtered_keys} keys without reaching the end"),
         "use a longer prefix, bounds or an index, or read it in a snapshot instead",
     )
     .into()
@@ -163,8 +167,12 @@ impl Api {
         let (view, passed, read_points) = (RangeView::default(), scan.span.clone(), Vec::new());
         let mut read = RangeRead { view, passed, stored: 0, revision: query.revision, read_points };
         let (began, time_max) = (Instant::now(), self.info().settings.core.operation_deadline);
+        let mut filtered_keys = 0_u64;
         loop {
-            let Page { found, count, next, revision, read_points, .. } = self.scan(&query).await?;
+            let Page { found, count, next, revision, read_points, plan, .. } = self.scan(&query).await?;
+            if query.filter.is_some() {
+                filtered_keys = filtered_keys.saturating_add(plan.keys_read);
+            }
             (read.revision, read.stored) = (revision, read.stored + count);
             read.read_points.extend(read_points);
             ReadPoints::keep_earliest(&mut read.read_points);
@@ -200,7 +208,7 @@ impl Api {
             if next.is_none() {
                 break;
             } else if began.elapsed() >= time_max {
-                return Err(too_slow(&query, time_max));
+                return Err(too_slow(&query.prefix, time_max, filtered_keys));
             }
             query.page = next;
         }
@@ -222,4 +230,20 @@ fn writes_in(log: &TxLog, span: &KeyRange) -> BTreeMap<Key, OwnWrite> {
         Some((key.clone(), OwnWrite { value: entry.write.clone()?, was_stored }))
     });
     writes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_range_is_too_large_only_after_its_filter_has_examined_many_keys() {
+        let error = |filtered_keys| too_slow("job/", Duration::from_secs(5), filtered_keys);
+        for filtered_keys in [0, 1, LARGE_RANGE_KEYS - 1] {
+            assert_eq!(error(filtered_keys).diagnostic().code, errors::NODE_BUSY);
+        }
+        let large = error(LARGE_RANGE_KEYS);
+        assert_eq!(large.diagnostic().code, errors::TOO_MANY_KEYS);
+        assert!(large.diagnostic().cause.contains("examined 100000 keys"), "{large:?}");
+    }
 }
