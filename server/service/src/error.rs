@@ -405,7 +405,8 @@ pub fn transaction_conflict(keys: &[Key]) -> ApiError {
         errors::TRANSACTION_CONFLICT,
         "the transaction was not committed",
         cause,
-        "retry it from the start, with a new commit_id and the number of conflicts so far in the field 'conflicts'",
+        "retry it from the start, with a new commit_id and the number of conflicts so far in 'conflicts'; if it only \
+         reads, use a snapshot",
     );
     let of = |key: String| v1::Conflict { key, version: 0, value: None, exists: false };
     let is_short = |n: &String| n.len() <= CONFLICT_VALUE_BYTES_MAX;

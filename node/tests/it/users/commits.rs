@@ -119,6 +119,31 @@ async fn a_user_lists_only_what_it_may_read_and_reserves_only_what_it_may_write(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, but in the gate"]
+async fn a_reader_whose_range_keeps_changing_is_sent_to_a_snapshot() {
+    let ring = NodeWithUsers::start();
+    let token = ring.add_user(&["reader", "--read", "job/"]);
+    let builder = client::Client::builder([ring.node.endpoint()]).token(token);
+    let reader = builder.deadline(std::time::Duration::from_secs(3)).connect().await.unwrap();
+    let writer = &ring.connect(&ring.root).await;
+    let body = |tx: client::Transaction| async move {
+        let jobs = tx.count("job/").await?;
+        writer.put("job/1", client::Value::int(1)).await?;
+        Ok(jobs)
+    };
+    let error = reader.transaction(body).await.unwrap_err();
+    let detail = error.detail().unwrap();
+    assert!(
+        detail.code == "KV-TX-001" && detail.cause.contains("job/1") && detail.fix.contains("snapshot"),
+        "{error:?}"
+    );
+
+    let snapshot = reader.snapshot().await.unwrap();
+    writer.put("job/2", client::Value::int(1)).await.unwrap();
+    assert_eq!(snapshot.list_keys("job/", None, 10).await.unwrap().keys.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
 async fn an_addition_needs_write_permission_for_its_key() {
     let ring = NodeWithUsers::start();
     let token = ring.add_user(&["till", "--write", "own/", "--read", "shared/"]);
