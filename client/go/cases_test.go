@@ -104,7 +104,8 @@ func (r caseRun) inTransaction(tx *Tx, s step) (result Result) {
 	case s.Op == "put":
 		tx.write(op, op.value)
 	case s.Op == "delete":
-		result.Existed = tx.Get(key, new(any)) == nil
+		// A read would evaluate the key's additions, which a delete alone discards.
+		result.Existed = s.Result != nil && tx.Get(key, new(any)) == nil
 		tx.Delete(key)
 	default:
 		if result.Err = tx.update(op); result.Err == nil {

@@ -46,6 +46,16 @@ impl Operation {
         put.condition == condition_to_wire(Condition::Always)
     }
 
+    /// Whether this is a put or a delete that succeeds whatever the key's value is.
+    pub(crate) fn overwrites(&self) -> bool {
+        if let Op::Delete(v1::DeleteRequest { condition, .. })
+        | Op::KeepTtl(Write::Put(v1::PutRequest { condition, .. })) = &self.kind
+        {
+            return *condition == condition_to_wire(Condition::Always);
+        }
+        self.is_unconditional_put()
+    }
+
     /// Its form as an operation in a collection.
     pub(crate) fn to_item(&self) -> v1::ItemOperation {
         let (operation, lease) =

@@ -114,7 +114,7 @@ impl Transaction {
     /// keeps running.
     ///
     /// It reads nothing, so other writes of the key cause no conflict unless the transaction also reads or
-    /// lists it. The commit fails if the value is no number.
+    /// lists it. The commit fails if the value is no number, unless a put or a delete of the key follows.
     pub async fn incr(&self, key: &str, by: &Value) -> Result<(), Error> {
         let addition = Operation { collection: self.collection.clone(), ..Operation::add_on_number(key, by) };
         self.run.lock().await.as_mut().ok_or_else(has_ended)?.add(&addition)

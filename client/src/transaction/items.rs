@@ -10,7 +10,7 @@ use super::draft::Turn;
 use super::log::{OPERATIONS_PER_CALL_MAX, Reads, check_answers, keep_reads};
 use super::points::Decider;
 use super::retries::Retry;
-use super::unsent::{Unsent, covers};
+use super::unsent::{Unsent, covers, must_precede};
 use crate::attempts::Effect;
 use crate::batch::{Answer, Answers, Operation};
 use crate::collection::Collection;
@@ -129,8 +129,11 @@ impl CollectionPart {
     /// Has the node evaluate operations, after the unsent writes of their keys.
     async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
-        let unsent = Vec::from_iter(keys.into_iter().flat_map(|key| self.unsent.of_key(key)).cloned());
-        self.evaluate(&unsent, operations).await
+        let mut unsent = Vec::from_iter(keys.into_iter().flat_map(|key| self.unsent.of_key(key)).cloned());
+        unsent.retain(|write| must_precede(write, operations));
+        let mut answers = self.evaluate(&unsent, operations).await?;
+        self.unsent.remove_overwritten(operations, &mut answers);
+        Ok(answers)
     }
 
     /// Moves unsent writes into the log, and returns the results of the operations that follow them.

@@ -5,7 +5,7 @@
 use super::failure::not_committed;
 use super::log::{Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
 use super::points::LARGE_COMMIT_BYTES;
-use super::unsent::{Unsent, covers};
+use super::unsent::{Unsent, covers, must_precede};
 use crate::batch::{Answer, Answers, Operation};
 use crate::error::Error;
 use prost::Message;
@@ -80,9 +80,12 @@ impl PlainPart {
         }
         // Sending an addition would read its key.
         let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
-        let needed = self.unsent.select(|key| keys.contains(key) || !self.unsent.has_addition(key));
+        let mut needed = self.unsent.select(|key| keys.contains(key) || !self.unsent.has_addition(key));
+        needed.retain(|write| must_precede(write, operations));
         self.send_unsent(&needed).await?;
-        self.send(operations).await
+        let mut answers = self.send(operations).await?;
+        self.unsent.remove_overwritten(operations, &mut answers);
+        Ok(answers)
     }
 
     pub(super) fn add(&mut self, addition: &Operation) {

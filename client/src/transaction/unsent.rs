@@ -1,7 +1,7 @@
 //! The writes of a run that no node has seen yet. They wait for the commit, or for a call that depends on
 //! them.
 
-use crate::batch::Operation;
+use crate::batch::{Answers, Operation};
 use crate::{Data, Value};
 use proto::client_api::value_from_wire;
 use proto::operations::OperationKind;
@@ -65,9 +65,28 @@ impl Unsent {
         }
     }
 
+    /// Forgets the additions that `operations` have overwritten. A delete has found the key that they create.
+    pub(super) fn remove_overwritten(&mut self, operations: &[Operation], answers: &mut Answers) {
+        for (operation, answer) in operations.iter().zip(answers) {
+            if let Ok(answer) = answer
+                && operation.overwrites()
+                && self.0.remove(operation.key()).is_some()
+            {
+                answer.existed = true;
+            }
+        }
+    }
+
     pub(super) fn take(&mut self) -> Vec<Operation> {
         core::mem::take(&mut self.0).into_values().flatten().collect()
     }
+}
+
+/// Whether an unsent write has to be sent before `operations`. An addition that they overwrite is never sent,
+/// so that it cannot fail.
+pub(super) fn must_precede(write: &Operation, operations: &[Operation]) -> bool {
+    let next = || operations.iter().find(|operation| operation.key() == write.key());
+    write.is_unconditional_put() || !next().is_some_and(Operation::overwrites)
 }
 
 fn amount(operation: &Operation) -> Option<Data> {

@@ -149,6 +149,25 @@ async fn an_addition_that_fails_after_outdated_reads_runs_again() {
 }
 
 #[tokio::test]
+async fn a_put_that_takes_its_own_call_discards_an_addition_unless_it_is_refused() {
+    let node = FaultyNode::start().await;
+    let kv = &connect(&node).await;
+    let (large, too_large) =
+        (&Value::string(&"x".repeat(900 << 10)), &Value::string(&"x".repeat(1100 << 10)));
+    kv.put("text", Value::string("no number")).await.unwrap();
+    let body = |tx: Transaction| async move {
+        tx.incr("text", &Value::int(1)).await?;
+        tx.put("text", large).await?;
+        tx.incr("n", &Value::int(1)).await?;
+        assert!(tx.put("n", too_large).await.is_err());
+        Ok(())
+    };
+    kv.transaction(body).await.unwrap();
+    assert!(stored(kv, None, "text").await.as_ref() == Some(large));
+    assert_eq!(stored(kv, None, "n").await, Some(Value::int(1)));
+}
+
+#[tokio::test]
 async fn integers_do_not_overflow() {
     let node = FaultyNode::start().await;
     let kv = &connect(&node).await;
