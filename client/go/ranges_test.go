@@ -101,3 +101,12 @@ func TestAListingInATransactionTakesAFilterAndRefusesOtherFields(t *testing.T) {
 		fails(t, err, codeRequestMalformed)
 	})
 }
+
+func TestAnOldNodesRefusalOfAListingAsksForAnUpgrade(t *testing.T) {
+	refusal := func(cause string) error {
+		return ofPlainRange(notApplied(nil, codeValueMalformed, "the request has no valid value", cause, ""))
+	}
+	misplaced := "an Operation of the kind 'item' outside the operations of Execute or Commit with a 'collection'"
+	equal(t, hasCode(refusal(misplaced), codeUpgradeUnfinished), true)
+	equal(t, hasCode(refusal("a value has no kind"), codeValueMalformed), true)
+}

@@ -2,6 +2,8 @@ package kvnode
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"time"
 
 	pb "kvnode/v1"
@@ -109,7 +111,7 @@ func (l *txLog) readRange(ctx context.Context, writes []Op, wanted *pb.ItemRange
 	var response *pb.ExecuteResponse
 	for i, part := range parts {
 		if response, err = next.advance(ctx, &pb.ExecuteRequest{Operations: part, ForgetsWrites: i == len(parts)-1}); err != nil {
-			return nil, err
+			return nil, ofPlainRange(err)
 		}
 	}
 	if len(response.Ranges) != 1 {
@@ -118,6 +120,17 @@ func (l *txLog) readRange(ctx context.Context, writes []Op, wanted *pb.ItemRange
 	next.hasRanges = true
 	*l = next
 	return response.Ranges[0], nil
+}
+
+// ofPlainRange explains the refusal of a node of 0.9, which takes the range for a misplaced operation of a collection.
+// Only the cause tells that from other malformed values.
+func ofPlainRange(err error) error {
+	var e *Error
+	if errors.As(err, &e) && e.Code == codeValueMalformed && strings.HasPrefix(e.Cause, "an Operation of the kind 'item' outside") {
+		return notApplied(nil, codeUpgradeUnfinished, "the node cannot list plain keys in a transaction",
+			"it is older than this client", "upgrade all nodes before their clients")
+	}
+	return err
 }
 
 // validate reports a conflict unless all reads have held at one instant. The log must have no writes.

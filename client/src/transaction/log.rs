@@ -154,7 +154,7 @@ impl Log {
     pub(super) async fn read_range(&mut self, range: v1::ItemRange) -> Result<v1::ItemRangeResult, Error> {
         let mut request = self.request(&[]);
         request.operations.push(v1::ItemOperation { range: Some(range), ..Default::default() }.into());
-        let (mut response, endpoint) = self.advance(&request).await?;
+        let (mut response, endpoint) = self.advance(&request).await.map_err(of_plain_range)?;
         response.ranges.pop().ok_or_else(|| Error::malformed_response(&endpoint, "no result of a range"))
     }
 
@@ -169,6 +169,18 @@ impl Log {
     pub(super) async fn validate(&self) -> Result<(), Error> {
         self.call(&v1::ExecuteRequest { commit: true, ..self.request(&[]) }).await.map(drop)
     }
+}
+
+/// A node of 0.9 takes a range of plain keys for a misplaced operation of a collection. Only the cause tells
+/// that from other malformed values.
+fn of_plain_range(error: Error) -> Error {
+    if let Some(detail) = error.detail()
+        && error.has_code(errors::VALUE_MALFORMED)
+        && detail.cause.starts_with("an Operation of the kind 'item' outside")
+    {
+        return Error::unknown_option("the node cannot list plain keys in a transaction", &detail.endpoint);
+    }
+    error
 }
 
 /// Keeps the results of gets, except of those whose values did not fit in the response. They have to be

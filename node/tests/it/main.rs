@@ -91,5 +91,6 @@ mod tenants;
 mod traces;
 mod transactions;
 mod transactions_guide;
+mod upgraded_transactions;
 mod users;
 mod verify;
