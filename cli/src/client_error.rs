@@ -12,12 +12,14 @@ pub(super) fn diagnose(e: Error) -> Diagnostic {
     match e {
         Error::CannotConnect { tried } => {
             let all: Vec<String> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
+            let endpoints: Vec<&str> = tried.iter().map(|(endpoint, _)| endpoint.as_str()).collect();
             Diagnostic::new(
                 errors::CANNOT_CONNECT,
                 "cannot connect to a server",
                 if all.is_empty() { "there is no endpoint".to_owned() } else { all.join("; ") },
                 NO_SERVER_FIX,
             )
+            .with("endpoints", endpoints.join(","))
         }
         Error::NotFound(d) => from_detail(*d, errors::KEY_NOT_FOUND),
         Error::Conflict { detail, .. } => from_detail(*detail, errors::VALUE_DIFFERS),

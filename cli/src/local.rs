@@ -85,7 +85,7 @@ impl ClientOptions {
 /// Names this machine's nodes in the error of a command that was not told which node to use.
 pub(super) fn name_running_nodes(report: Diagnostic, target: &ClientOptions) -> Diagnostic {
     let endpoint = target.endpoints().join(",");
-    let is_unreachable = report.code == errors::CANNOT_CONNECT && report.cause.contains(&endpoint);
+    let is_unreachable = could_not_connect(&report, &endpoint);
     let lacks_settings =
         report.code.exit == Exit::Auth && target.local.is_some() && local_node::server_flags().is_none();
     if !is_unreachable && !lacks_settings {
@@ -98,6 +98,12 @@ pub(super) fn name_running_nodes(report: Diagnostic, target: &ClientOptions) -> 
         Some(advice) => Diagnostic { fix: format!("{advice}; otherwise {}", report.fix), ..report },
         None => report,
     }
+}
+
+/// Whether the error is a failed connection to this endpoint, and not to a Docker engine or another ring.
+fn could_not_connect(report: &Diagnostic, endpoint: &str) -> bool {
+    report.code == errors::CANNOT_CONNECT
+        && report.details.get("endpoints").is_some_and(|all| all.split(',').any(|tried| tried == endpoint))
 }
 
 /// How to reach these nodes, after an attempt at the address `tried`.
@@ -118,6 +124,15 @@ fn advice(nodes: &[RunningNode], tried: &str, wants_settings: bool) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client_error::diagnose;
+
+    #[test]
+    fn only_a_failed_connection_to_the_endpoint_itself_counts() {
+        let tried = vec![("127.0.0.1:8000".to_owned(), "127.0.0.2:8000 is only mentioned".to_owned())];
+        let report = diagnose(client::Error::CannotConnect { tried });
+        assert!(could_not_connect(&report, "127.0.0.1:8000"));
+        assert!(!could_not_connect(&report, "127.0.0.1:80") && !could_not_connect(&report, "127.0.0.2:8000"));
+    }
 
     #[test]
     fn the_advice_has_the_flag_that_reaches_a_running_node() {

@@ -33,6 +33,8 @@ const SYMPTOMS: [&Code; 6] = [
     errors::BACKUP_NO_CUT,
     errors::LEAVE_UNCLEAN,
 ];
+/// The symptoms whose messages name a missing quorum, if the node or the client has noticed it.
+const SELF_EXPLAINING: [&Code; 3] = [errors::NO_QUORUM, errors::OUTCOME_UNKNOWN, errors::TOO_STALE];
 
 /// The first thing that `find` finds in the status of an endpoint.
 async fn find_in_status<T>(
@@ -90,12 +92,11 @@ fn missing_text(outage: &Outage) -> String {
 
 fn with_outage(report: Diagnostic, outage: &Outage) -> Diagnostic {
     let code = if report.code == errors::NO_RESPONSE { errors::NO_QUORUM } else { report.code };
-    let message = match report.message.starts_with("no quorum") {
+    let message = match SELF_EXPLAINING.contains(&report.code) {
         true => report.message,
         false => format!("no quorum: {}", report.message),
     };
-    let reason = outage.summary.trim_start_matches("no quorum: ");
-    let mut cause = format!("{reason}{}", missing_text(outage));
+    let mut cause = format!("{}{}", outage.summary, missing_text(outage));
     if report.code == errors::TOO_STALE {
         cause = format!("{}; {cause}", report.cause);
     }
@@ -150,4 +151,29 @@ pub(super) async fn explain_collections(
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_is_explained_by_its_code_whatever_its_words() {
+        let outage = Outage {
+            summary: "no quorum: too few members can vote".to_owned(),
+            partitions: 16,
+            partitions_without_quorum: 16,
+            missing: Vec::new(),
+            advice: Vec::new(),
+        };
+        for (code, explained_code, message) in [
+            (errors::NO_QUORUM, errors::NO_QUORUM, "any words"),
+            (errors::OUTCOME_UNKNOWN, errors::OUTCOME_UNKNOWN, "any words"),
+            (errors::NO_RESPONSE, errors::NO_QUORUM, "no quorum: any words"),
+        ] {
+            let explained = with_outage(Diagnostic::new(code, "any words", "", ""), &outage);
+            assert_eq!((explained.code, explained.message.as_str()), (explained_code, message));
+            assert_eq!(explained.cause, outage.summary);
+        }
+    }
 }

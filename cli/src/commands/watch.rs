@@ -89,10 +89,9 @@ fn has_any_code(error: &Error, codes: &[&errors::Code]) -> bool {
 /// cannot.
 async fn recover(error: Error, resume: &str) -> Result<(), Diagnostic> {
     if has_any_code(&error, &UNANSWERED) {
-        let (message, fix) = (
-            "the watch has ended, because no node serves it".into(),
-            format!("check 'kvnode status', then {resume}"),
-        );
+        let reason = if has_any_code(&error, &[errors::NO_QUORUM]) { "no quorum: " } else { "" };
+        let message = format!("{reason}the watch has ended, because no node serves it");
+        let fix = format!("check 'kvnode status', then {resume}");
         return Err(Diagnostic { message, fix, ..diagnose(error) });
     } else if !matches!(error, Error::Unavailable(_) | Error::CannotConnect { .. })
         && !has_any_code(&error, &SHORT_OF_MEMORY)

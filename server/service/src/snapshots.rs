@@ -53,7 +53,8 @@ fn postponed(obstacle: CutObstacle) -> ApiError {
             errors::UNAVAILABLE_FIX,
         ),
     };
-    Diagnostic::new(code, "no snapshot could be taken in time", cause, fix).into()
+    let reason = if code == errors::NO_QUORUM { "no quorum: " } else { "" };
+    Diagnostic::new(code, format!("{reason}no snapshot could be taken in time"), cause, fix).into()
 }
 
 fn refusal(reply: &Reply) -> ApiError {
