@@ -154,7 +154,7 @@ func (c *commit) decide(ctx context.Context, request *pb.CommitRequest, to decid
 // denial explains a response that is not committed.
 func denial(response *pb.CommitResponse) error {
 	if response.Denial == nil {
-		return unknown(codeNotKvnode, "the response is malformed", "it has neither a commit nor a denial")
+		return notKvnode("the response is malformed", "it has neither a commit nor a denial")
 	}
 	metadata := map[string]string{"outcome": "not_done"}
 	for name, fact := range response.Denial.Metadata {

@@ -57,6 +57,7 @@ const (
 	codeConnectionLost      = "KV-CONN-003"
 	codeAccessRefused       = "KV-CONN-004"
 	codeKeyNotFound         = "KV-KEY-001"
+	codeNodeLost            = "KV-NODE-003"
 	codeNoQuorum            = "KV-OP-001"
 	codeTimedOut            = "KV-OP-002"
 	codeNodeBusy            = "KV-OP-003"
@@ -79,6 +80,7 @@ const (
 )
 
 const (
+	fixEndpoint    = "check that the endpoint is the client port of a kvnode, and any proxy in between"
 	fixUnavailable = "retry later; 'kvnode status' names missing nodes"
 	fixUnknown     = "read the key before retrying: the operation may have been applied"
 )
@@ -211,18 +213,21 @@ func afterSending(address string, err error) *Error {
 		}
 	}
 	cause := address + ": " + s.Message()
-	const fixEndpoint = "check that the endpoint is the client port of a kvnode, and any proxy in between"
 	switch s.Code() {
 	case codes.PermissionDenied, codes.Unauthenticated:
 		return notApplied(ErrAccessDenied, codeAccessRefused, "the endpoint rejected the call", cause, fixEndpoint)
 	case codes.Unimplemented:
-		e := unknown(codeNotKvnode, "the response is not from a kvnode", cause)
-		e.Fix = fixEndpoint
-		return e
+		return notKvnode("the response is not from a kvnode", cause)
 	case codes.DeadlineExceeded, codes.Canceled:
 		return unknown(codeTimedOut, "the call ended before the response arrived", cause)
 	}
 	return connectionLost(cause)
+}
+
+func notKvnode(message, cause string) *Error {
+	e := unknown(codeNotKvnode, message, cause)
+	e.Fix = fixEndpoint
+	return e
 }
 
 func connectionLost(cause string) *Error {
@@ -234,7 +239,7 @@ func (e *Error) ofRead() *Error {
 	switch {
 	case !e.isUnknown:
 		return e
-	case e.Fix == fixUnknown || e.Code == codeTimedOut:
+	case e.Code == codeTimedOut || e.Code == codeConnectionLost || e.Code == codeNodeLost:
 		return notApplied(ErrUnavailable, codeNoResponse, "the call got no response", e.Cause, fixUnavailable)
 	}
 	return notApplied(ErrUnavailable, e.Code, e.Message, e.Cause, e.Fix)

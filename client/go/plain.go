@@ -190,5 +190,5 @@ func onlyReads(ops []Op) bool {
 }
 
 func resultsMissing() *Error {
-	return unknown(codeNotKvnode, "the response is malformed", "it does not have one result for each operation")
+	return notKvnode("the response is malformed", "it does not have one result for each operation")
 }

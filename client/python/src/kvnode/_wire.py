@@ -14,6 +14,7 @@ from ._values import Value, parse
 
 Message = dict[str, Any]
 
+# A node of 0.9 has no code for a field that only this release knows, so its text has to tell.
 UNKNOWN_FIELD = re.compile(r"unknown field; [\w.]+ has ")
 
 NO_QUORUM = "KV-OP-001"
