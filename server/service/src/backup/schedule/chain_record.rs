@@ -1,5 +1,5 @@
 //! The state of a continuous backup, as the ring stores it, and the full backups that follow from it.
-//! `chain.json` pins its form, and `chain-damaged.json` the fields that 0.8 drops.
+//! `chain.json` and `chain-damaged.json` pin its form.
 //!
 //! The holder of the turn rewrites this record after every delta or probe. That keeps its claim, and tells
 //! all nodes how much is saved.

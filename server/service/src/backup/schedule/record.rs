@@ -1,7 +1,6 @@
 //! The state of the schedule, as the ring stores it.
 //!
-//! `record.json` pins its form, `record-keys.json` the fields that 0.6 drops, and `record-base.json` the one
-//! that 0.7 drops.
+//! `record.json`, `record-keys.json` and `record-base.json` pin its form.
 
 use super::claim::{Claim, deference};
 use config::backup::{BackupSettings, Location};
