@@ -4,6 +4,7 @@
 
 use crate::common::http_get;
 use crate::common::launch::TIMEOUT;
+use crate::routing::{count, shared_leader};
 use client::{Client, Value};
 use harness::Ring;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
@@ -62,11 +63,10 @@ async fn collector() -> (SocketAddr, Spans) {
 }
 
 /// A ring of three, whose nodes send their spans to these collectors.
-fn traced_ring(collectors: [Option<SocketAddr>; 3]) -> Ring {
+fn traced_ring(collectors: [Option<SocketAddr>; 3], shares_logs: bool) -> Ring {
     let ring = Ring::in_process_with(3, move |index, settings| {
         settings.otlp_endpoint = collectors[index].map(|at| format!("http://{at}"));
-        // The traces are to include a leader at each node, and both phases of a commit.
-        settings.core.shares_logs = false;
+        settings.core.shares_logs = shares_logs;
     });
     ring.timeout(TIMEOUT).start().unwrap()
 }
@@ -86,6 +86,12 @@ fn of_trace<T>(number: u8, flags: &str, message: T) -> Request<T> {
 fn put(key: &str) -> v1::PutRequest {
     let value = Some(proto::client_api::value_to_wire(&Value::int(1)));
     v1::PutRequest { key: key.into(), value, ..Default::default() }
+}
+
+fn commit_of_six_keys() -> v1::ExecuteRequest {
+    let operations =
+        (1..=6).map(|i| v1::Operation::from(v1::operation::Kind::Put(put(&format!("secret {i}")))));
+    v1::ExecuteRequest { operations: operations.collect(), commit: true, ..v1::ExecuteRequest::default() }
 }
 
 fn spans_of_trace(spans: &Spans, trace: u8) -> Vec<(String, Span)> {
@@ -130,7 +136,8 @@ fn names(spans: &[(String, Span)]) -> BTreeSet<String> {
 async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     let (at, spans) = collector().await;
     // The third node does not trace. It only propagates the trace context.
-    let ring = traced_ring([Some(at), Some(at), None]);
+    // With their own logs, the partitions have a leader at each node, and a commit has both phases.
+    let ring = traced_ring([Some(at), Some(at), None], false);
     let first = channel(&ring.endpoint(0)).await;
     let mut kv = KvClient::new(first.clone());
     for i in 1.. {
@@ -149,14 +156,7 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
         .unwrap();
     complete_trace(&spans, 100, |all| names(all).contains("kvnode get")).await;
 
-    let operations =
-        (1..=6).map(|i| v1::Operation::from(v1::operation::Kind::Put(put(&format!("secret {i}")))));
-    let all_at_once = v1::ExecuteRequest {
-        operations: operations.collect(),
-        commit: true,
-        ..v1::ExecuteRequest::default()
-    };
-    TransactionsClient::new(first).execute(of_trace(101, "01", all_at_once)).await.unwrap();
+    TransactionsClient::new(first).execute(of_trace(101, "01", commit_of_six_keys())).await.unwrap();
     let steps = |all: &[(String, Span)]| all.iter().filter(|(_, s)| s.name == "accept").count();
     // Six locks, a decision and what follows it.
     complete_trace(&spans, 101, |all| {
@@ -178,6 +178,21 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
     assert!(!format!("{:?}", spans.lock().unwrap()).contains("secret"), "a span holds a key");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_and_a_joint_entry_are_traced_through_a_shared_log() {
+    let (at, spans) = collector().await;
+    let ring = traced_ring([Some(at); 3], true);
+    let leader = shared_leader(ring.nodes());
+    let follower = channel(&ring.endpoint((leader + 1) % 3)).await;
+    KvClient::new(follower.clone()).put(of_trace(1, "01", put("key"))).await.unwrap();
+    TransactionsClient::new(follower).execute(of_trace(2, "01", commit_of_six_keys())).await.unwrap();
+    assert!(count(ring.node(leader).unwrap(), "kvnode_transaction_joint_commits_total", "logged") > 0);
+    for (trace, root) in [(1, "kvnode change"), (2, "kvnode transaction")] {
+        let expected = BTreeSet::from([root, "home", "accept"].map(str::to_owned));
+        complete_trace(&spans, trace, |all| nodes(all) == 3 && names(all).is_superset(&expected)).await;
+    }
+}
+
 async fn dropped(at: &str) -> u64 {
     let text = http_get(at.parse().unwrap(), "/metrics").await.body;
     let line = text.lines().find_map(|l| l.strip_prefix("kvnode_trace_spans_total{outcome=\"dropped\"} "));
@@ -191,7 +206,8 @@ async fn a_dead_or_unresponsive_collector_does_not_affect_requests() {
     // This collector accepts connections and never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_addr = silent.local_addr().unwrap();
-    let ring = traced_ring([gone, silent_addr, silent_addr].map(Some));
+    // With their own logs, each node leads some keys, and so has many spans.
+    let ring = traced_ring([gone, silent_addr, silent_addr].map(Some), false);
     let kv = Client::connect(ring.endpoints()).await.unwrap();
     let mut slowest = Duration::ZERO;
     for i in 0..6000u32 {
