@@ -8,17 +8,19 @@ pub mod builder;
 pub mod faults;
 pub mod secured;
 
+use crate::daemon::output;
 use crate::place::Place;
 use crate::poll::{ensure, until};
 use crate::process::{CLIENT_PORT, Node, OVERLAY_PORT};
 use crate::release::{FEATURE_LEVEL, Release};
-use crate::{Res, cli, grpc};
+use crate::{Res, cli, grpc, http};
 use builder::Builder;
 use client::Client;
 use secured::CA_FILE;
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -109,25 +111,27 @@ impl Ring {
         }
     }
 
-    /// Waits until the first node's partitions have joined their shared logs, which changes their preferred
-    /// leaders. Some rings never share logs, so the wait may end without that.
-    fn await_shared_logs(&self) {
-        let have_joined = || {
-            let Ok((200, page)) = crate::http::get(self.node(0)?.client_addr(), "/metrics") else {
-                return Ok(());
-            };
-            let value = |name: &str| page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            let joined = value("kvnode_partitions_joined");
-            ensure(joined.is_none() || joined == value(r#"kvnode_replicas{state="active"}"#), || {
-                format!("{joined:?} have joined")
-            })
+    /// The first node's `/metrics`, as the administrator.
+    fn metrics(&self) -> Res<String> {
+        let endpoint = self.endpoint(0);
+        let Some(token) = &self.admin_token else {
+            return metrics_at(endpoint.parse().map_err(|e| format!("{endpoint}: {e}"))?);
         };
-        drop(until("the partitions have joined", JOINS_WITHIN, have_joined));
+        let mut curl = Command::new("curl");
+        curl.args(["--disable", "--silent", "--show-error", "--fail", "--noproxy", "*", "--max-time", "5"]);
+        output(curl.args([
+            "--cacert",
+            CA_FILE,
+            "--oauth2-bearer",
+            token,
+            &format!("https://{endpoint}/metrics"),
+        ]))
     }
 
     /// The nodes that should hold a key or a collection. The first is the preferred leader.
     pub fn replicas(&self, name: &str) -> Res<Vec<usize>> {
-        self.await_shared_logs();
+        // Joining changes the preferred leader.
+        await_shared_logs(|| self.metrics());
         let location = self.query(0, &["locate", name])?;
         let mut replicas: Vec<&Value> = location["replicas"].as_array().into_iter().flatten().collect();
         replicas.sort_by_key(|replica| replica["home"] != true);
@@ -293,6 +297,25 @@ impl Ring {
         let is_healthy = status["members_alive"] == members && (members < NODES || is_replicated);
         ensure(is_healthy, || format!("its status is {status}"))
     }
+}
+
+/// The `/metrics` of a node without TLS and users.
+pub fn metrics_at(addr: SocketAddr) -> Res<String> {
+    let (status, page) = http::get(addr, "/metrics")?;
+    ensure(status == 200, || format!("/metrics says {status}")).map(|()| page)
+}
+
+/// Waits until a node's `metrics` show that its partitions have joined their shared logs, and returns whether
+/// they have. Some rings never share logs, so the wait may end without that.
+pub fn await_shared_logs(metrics: impl Fn() -> Res<String>) -> bool {
+    let have_joined = || {
+        let page = metrics()?;
+        let value = |name: &str| page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        // The previous release has no shared logs.
+        let Some(joined) = value("kvnode_partitions_joined") else { return Ok(false) };
+        ensure(Some(joined) == value(r#"kvnode_replicas{state="active"}"#), String::new).map(|()| true)
+    };
+    until("the partitions have joined", JOINS_WITHIN, have_joined).unwrap_or(false)
 }
 
 /// Runs a `kvnode` command that must succeed, and returns its output.

@@ -72,10 +72,7 @@ fn wait_current(node: Ipv4Addr) -> Res<()> {
 /// The survivor leads the services, so it expires their leases as soon as it has a quorum again.
 pub(crate) fn two_of_three() -> Res<()> {
     let mut ring = Ring::namespaces(3)?.flags(&["--dns-listen", &format!("{{ip}}:{PORT}")]).start()?;
-    let leader = get(ring.ip(0), "/v1/status/leader")?.1;
-    let index = (0..NODES)
-        .find(|i| leader.contains(&format!("{}:", ring.ip(*i))))
-        .ok_or(format!("the leader is {leader}"))?;
+    let index = ring.replicas("services")?[0];
     let (node, [second, third]) = (ring.ip(index), [1, 2].map(|offset| (index + offset) % NODES));
     let args = ["register", "web", "10.2.1.7:80", "--ttl", "4s", "--endpoint", &ring.endpoint(index)];
     let service = Daemon::start("register", bare_command()?.args(args))?;

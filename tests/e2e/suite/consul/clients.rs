@@ -2,7 +2,7 @@
 
 use crate::dns::TIMEOUT;
 use harness::binary::workspace;
-use harness::daemon::{Daemon, output};
+use harness::daemon::Daemon;
 use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::process::bare_command;
@@ -40,12 +40,7 @@ impl Setup {
             ring.add_user("writer", &["--collection", "services", "--write", ""])?,
         );
         ring.start_missing()?;
-        let url = format!("https://{}/v1/status/leader?token={reader}", ring.endpoint(0));
-        let leader = until("the services have a leader", TIMEOUT, || {
-            let address =
-                output(Command::new("curl").args(["-sS", "--noproxy", "*", "--cacert", CA_FILE, &url]))?;
-            (0..NODES).find(|i| address.contains(&format!("{}:", ring.ip(*i)))).ok_or(address)
-        })?;
+        let leader = ring.replicas("services")?[0];
         Ok(Setup { ring, reader, writer, leader, own: (leader + 1) % NODES })
     }
 
