@@ -9,6 +9,8 @@ use crate::volume::Volume;
 use crate::workload::Load;
 use harness::Res;
 use harness::poll::{ensure, until};
+use harness::process::CLIENT_PORT;
+use harness::ring::{await_shared_logs, metrics_at};
 use sim::client_history::{ClientOutcome, History};
 use sim::order;
 use sim::rng::{RngStream, SimRng};
@@ -154,10 +156,13 @@ impl Campaign {
         })
     }
 
-    /// Starts all nodes.
+    /// Starts all nodes, and lets their partitions join shared logs. A short run could otherwise end before that.
     pub(crate) fn start(&mut self) -> Res<()> {
         self.fleet.start_all()?;
-        self.fleet.wait_fully_replicated(Duration::from_secs(30)).map(|_| ())
+        self.fleet.wait_fully_replicated(Duration::from_secs(30))?;
+        let has_joined = await_shared_logs(|| metrics_at((self.fleet.address(0), CLIENT_PORT).into()));
+        self.tally.count("rings that began with shared logs", u64::from(has_joined));
+        Ok(())
     }
 
     /// All rounds of a run.
