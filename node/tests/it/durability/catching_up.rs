@@ -41,12 +41,14 @@ fn wait_for_empty_logs(node: &Process<'_>) {
 #[ignore = "slow"]
 fn a_returning_node_gets_a_snapshot_only_where_that_is_smaller_than_what_it_has_missed() {
     let (folder, at) = (Folder::new("catching-up"), [address(), address(), address()]);
-    let [a, b, c] = Process::ring(&folder, at);
+    // The limits on what a log retains are those of each partition's own log.
+    let flags = ["--shared-logs=false"];
+    let [a, b, c] = Process::ring_with(&folder, at, &flags);
     fill(&a);
     [&a, &b, &c].into_iter().for_each(wait_for_empty_logs);
     drop(c);
     write_many(&a);
-    let c = Process::spawn(&folder, "c", at[2], &at, &[]);
+    let c = Process::spawn(&folder, "c", at[2], &at, &flags);
     c.wait_fully_replicated();
     [&a, &b, &c].into_iter().for_each(wait_for_empty_logs);
     let metrics = c.page("/metrics");

@@ -49,7 +49,8 @@ fn append_streams(path: &Path, id: u64, is_complete: bool) {
 fn a_start_after_a_kill_in_a_checkpoint_holds_a_collection_once() {
     let (folder, ip) = (Folder::new("start-memory"), address());
     let start = || {
-        let node = Process::spawn(&folder, "a", ip, &[], &[]);
+        // `append_streams` writes no checkpoint of a shared log.
+        let node = Process::spawn(&folder, "a", ip, &[], &["--shared-logs=false"]);
         node.wait_ready();
         node
     };
