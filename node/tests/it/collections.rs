@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::launch::{self, Requests, kvnode, wait};
+use crate::routing::ring_with_leader_first;
 use client::{Client, Compare, Edit, Error, Range, Span, Value};
 use harness::process::Node;
 use std::process::{Child, Stdio};
@@ -20,7 +21,7 @@ fn code(e: &Error) -> &str {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_watch_fails_over_and_delivers_each_revision_once() {
-    let mut nodes = Vec::from(launch::ring::<3>());
+    let mut nodes = Vec::from(ring_with_leader_first());
     let (watcher, writer) = (client(&nodes).await, client(&nodes[1..]).await);
     let all = watcher.collection("jobs");
     let mut watch = all.watch(Span::prefix("a/"), None).await.unwrap();
@@ -64,7 +65,7 @@ async fn a_watch_fails_over_and_delivers_each_revision_once() {
         );
         delivered.push(n);
         if delivered.len() == 50 {
-            // Kill the node that serves the watch.
+            // Kill the node that serves the watch, and leads its collection.
             nodes.remove(0).signal("KILL").unwrap();
         }
     }

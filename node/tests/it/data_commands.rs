@@ -3,6 +3,7 @@
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, kvnode};
+use crate::routing::shared_leader;
 use harness::address::address;
 use serde_json::Value as Json;
 use std::fs;
@@ -49,6 +50,8 @@ fn check_finds_damage_and_recover_keeps_the_rest_and_the_original() {
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 
     let node = start();
+    // The damage is to hit the shared log, however long the start has taken.
+    shared_leader([&node].into_iter());
     for (key, value) in [("before", "1"), ("hit", "needle"), ("after", "2"), ("last", "3")] {
         assert_eq!(node.run_cli(&["put", key, value]).0, Some(0));
     }

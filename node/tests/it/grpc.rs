@@ -5,7 +5,7 @@
 use crate::common::faulty::{DEAD_KEY, Fault, FaultyNode, LOST_KEY, SILENT_KEY};
 use crate::common::launch::{self, Requests, eventually, wait};
 use crate::common::{http_get, http_post};
-use crate::routing::{count, shared_leader};
+use crate::routing::{count, ring_with_leader_first};
 use client::{Client, Condition, Data, Error, Operation, Outcome, Value};
 use harness::address::address;
 use messages::api::Phase;
@@ -151,10 +151,7 @@ async fn the_client_fails_over_and_learns_the_ring() {
     let closed_port = format!("{}:8000", address());
     let keys = Vec::from_iter((0..32).map(|n| format!("k{n}")));
     for loses_leader in [false, true] {
-        let mut nodes = launch::ring::<3>();
-        let leader = shared_leader(nodes.iter());
-        nodes.swap(0, leader);
-        let [leader, given, third] = nodes;
+        let [leader, given, third] = ring_with_leader_first();
         let kv = Client::connect([closed_port.clone(), given.endpoint()]).await.unwrap();
         eventually("the client uses a node that it was not given", async || {
             for key in &keys {

@@ -3,6 +3,7 @@
 
 use crate::background::{Background, signal};
 use crate::common::launch::{self, Requests, wait};
+use crate::routing::ring_with_leader_first;
 use harness::process::Node;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -216,12 +217,12 @@ fn assert_failover(endpoints: &str, healthy: &Node, ttl_s: u64, pause: impl FnOn
     late_waiter.await_output("started");
 }
 
-/// The paused node is likely to lead one of the collections. The TTL leaves time for the election, which
+/// The paused node leads the collections. The TTL leaves time for the election, which
 /// takes seconds in an unoptimised build on a busy machine.
 #[test]
 #[ignore = "slow"]
 fn holders_and_waiters_fail_over_from_a_paused_node() {
-    let nodes = launch::ring::<3>();
+    let nodes = ring_with_leader_first();
     assert_failover(&launch::endpoints(&nodes), &nodes[1], 12, || nodes[0].signal("STOP").unwrap());
 }
 

@@ -38,6 +38,14 @@ pub(crate) fn shared_leader<'a>(nodes: impl Iterator<Item = &'a Node> + Clone) -
     })
 }
 
+/// A ring of three, whose first node leads all partitions.
+pub(crate) fn ring_with_leader_first() -> [Node; 3] {
+    let mut nodes = launch::ring::<3>();
+    let leader = shared_leader(nodes.iter());
+    nodes.swap(0, leader);
+    nodes
+}
+
 async fn add_to_each_key(kv: &Client) {
     for key in 0..KEYS {
         kv.add_on_number(&format!("key-{key}"), Value::int(1)).await.unwrap();
@@ -46,7 +54,9 @@ async fn add_to_each_key(kv: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
-    let mut nodes = Vec::from(launch::ring::<3>());
+    let mut nodes = Vec::from(ring_with_leader_first());
+    // The client is given a follower, and later loses the leader.
+    nodes.reverse();
     let kv = connect(&nodes[0]).await;
     let forwarded = |nodes: &[Node]| -> u64 {
         nodes.iter().map(|node| count(node, "kvnode_peer_messages_sent_total", "\"operation\"")).sum()
@@ -56,7 +66,7 @@ async fn writes_go_to_their_leaders_and_survive_a_stale_route() {
         let before = forwarded(&nodes);
         add_to_each_key(&kv).await;
         rounds += 1;
-        // Without routing, two thirds are forwarded. The nodes' own probes account for a few messages.
+        // Without routing, all are forwarded. The nodes' own probes account for a few messages.
         if forwarded(&nodes) - before < KEYS / 4 {
             break;
         }

@@ -3,6 +3,7 @@
 use super::expect_at;
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, TIMEOUT};
+use crate::routing::ring_with_leader_first;
 use client::{
     ChangeAction, ChangeCause, ChangeEvent, ChangeWatch, Client, Error, Filter, Span, Value, WatchChanges,
 };
@@ -318,7 +319,7 @@ async fn a_slow_consumer_gets_full_batches_and_its_lag() {
 #[ignore = "slow, but in the gate"]
 async fn a_watch_misses_and_repeats_nothing_when_its_node_is_killed() {
     const WRITES: i64 = 200;
-    let [first, second, third] = launch::ring();
+    let [first, second, third] = ring_with_leader_first();
     run(&first, "keep-history w/ --for 1h");
     let kv = Client::connect([&first, &second, &third].map(Node::endpoint)).await.unwrap();
     let mut watches = Vec::new();

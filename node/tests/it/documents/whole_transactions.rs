@@ -3,6 +3,7 @@
 use super::expect_at;
 use crate::common::faulty::FaultyNode;
 use crate::common::launch::{self, Requests, TIMEOUT};
+use crate::routing::ring_with_leader_first;
 use client::{ChangeBatch, ChangeWatch, Client, Error, Operation, Value, WatchChanges};
 use futures_util::future::join_all;
 use harness::process::Node;
@@ -88,7 +89,7 @@ async fn a_copy_is_balanced_whenever_it_is_marked_through_a_listing_and_resumes(
 #[ignore = "slow, but in the gate"]
 async fn a_copy_is_balanced_whenever_it_is_marked_while_a_node_is_killed() {
     const TRANSFERS: usize = 150;
-    let nodes = launch::ring::<3>();
+    let nodes = ring_with_leader_first();
     let kv = keeping(&nodes).await;
     let (mut ledger, mut watch) = (Ledger::default(), whole(&kv).start().await.unwrap());
     let writers = [0, 1, 2].map(|first| transfer(kv.clone(), (first..TRANSFERS).step_by(3)));
