@@ -253,7 +253,22 @@ func TestConcurrentAdditionsHaveTrueOutcomesThroughCancellationsAndAKill(t *test
 	const goroutines, additions = 48, 40
 	r := ownRing(t, 3)
 	kv := connect(t, Config{Endpoints: r.endpoints()})
-	awaitRoutes(t, kv, 3)
+	// All additions go to the leader of the shared log, so only its end interrupts any.
+	victim := 0
+	until(t, "one node leads all partitions", func() bool {
+		leaders := awaitRoutes(t, kv, 3).leaders
+		for _, leader := range leaders {
+			if leader != leaders[0] {
+				return false
+			}
+		}
+		for i, address := range r.addresses {
+			if address == leaders[0].host {
+				victim = i
+			}
+		}
+		return true
+	})
 	var outcomes [goroutines * additions]error
 	var ended atomic.Int64
 	concurrently(goroutines, func(g int) {
@@ -264,7 +279,7 @@ func TestConcurrentAdditionsHaveTrueOutcomesThroughCancellationsAndAKill(t *test
 			}
 			outcomes[i] = errorOf(kv.Add(limited, fmt.Sprint(i), 1))
 			if cancel(); ended.Add(1) == goroutines*additions/2 {
-				r.kill(0)
+				r.kill(victim)
 			}
 		}
 	})
