@@ -291,16 +291,17 @@ impl Assembler {
         // More becomes due only when the former entries have arrived, which bounds their memory.
         let mut due_room = if self.due.is_empty() { self.limits.event_bytes.max(1) } else { 0 };
         let mut untried: VecDeque<PartitionId> = self.buffer.heads().collect();
-        // For a partition, those whose first entries wait for its delivery.
-        let mut followers = BTreeMap::<PartitionId, Vec<PartitionId>>::new();
+        // A partition, an index, and another partition whose first entry waits for the delivery up to there.
+        // With a hot key nearly all wait for one partition, so each delivery must wake only the next of them.
+        let mut followers = BTreeSet::<(PartitionId, Index, PartitionId)>::new();
         while !batch.is_full()
             && let Some(partition) = untried.pop_front()
         {
             let unit = match self.buffer.first_unit(partition) {
                 Ok(unit) => unit,
                 Err(Obstacle::Feed) => continue,
-                Err(Obstacle::Earlier(other)) => {
-                    followers.entry(other).or_default().push(partition);
+                Err(Obstacle::Earlier(other, index)) => {
+                    followers.insert((other, index, partition));
                     continue;
                 }
             };
@@ -328,7 +329,8 @@ impl Assembler {
             for (of, index) in unit.entries {
                 batch.add(of, self.buffer.remove(of, index));
                 untried.push_back(of);
-                untried.extend(followers.remove(&of).into_iter().flatten());
+                let met = (of, 0, PartitionId(0))..=(of, self.buffer.delivered(of), PartitionId(u32::MAX));
+                untried.extend(followers.extract_if(met, |_| true).map(|(_, _, follower)| follower));
             }
         }
     }

@@ -63,8 +63,8 @@ impl Transaction {
 pub(super) enum Obstacle {
     /// There is none, or more has to be read.
     Feed,
-    /// An entry of this partition comes first.
-    Earlier(PartitionId),
+    /// The entries of this partition up to this index come first.
+    Earlier(PartitionId, Index),
 }
 
 /// Entries that are delivered together.
@@ -326,8 +326,9 @@ impl Buffer {
             if self.unread(transaction, *place).is_some() {
                 return Some((position, Obstacle::Feed));
             }
-            let is_later = self.delivered(place.partition) < place.index.saturating_sub(1);
-            is_later.then_some((position, Obstacle::Earlier(place.partition)))
+            let before = place.index.saturating_sub(1);
+            let is_later = self.delivered(place.partition) < before;
+            is_later.then_some((position, Obstacle::Earlier(place.partition, before)))
         });
         if let Some(unmet) = self.transactions.get_mut(&tx).and_then(|transaction| transaction.unmet.as_mut())
         {
