@@ -68,7 +68,7 @@ use core::hint::black_box;
 use core::ops::Bound;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::sync::Arc;
 
 /// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
@@ -376,6 +376,10 @@ impl Records {
         &'a self,
         span: &KeyRange,
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Lock)> + use<'a> {
+        // A map that has become empty keeps its root, and a search would load that into the CPU's cache.
+        if self.locks.is_empty() {
+            return btree_map::Range::default();
+        }
         let end = span.end().map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(span.from.clone())));
         self.locks.range::<Key, _>((Bound::Included(&span.from), end.as_ref()))
     }

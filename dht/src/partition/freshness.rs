@@ -89,11 +89,11 @@ impl Partition {
     pub(crate) fn age(&mut self, ctx: &Context, lock: Option<Index>) -> Option<Duration> {
         self.conclude_check(ctx);
         // If this node is a quorum by itself, it needs no check to know that its replica is current.
-        let bound_if_alone = self.log.decided_bound(&ctx.process, &[(ctx.me.id, self.log.votes_end())]);
+        let bound_if_alone = || self.log.decided_bound(&ctx.process, &[(ctx.me.id, self.log.votes_end())]);
         // A joined replica that does not lead cannot tell what it has voted for in the shared log.
         let knows_votes = self.log.shared_log().is_none() || self.log.is_leader();
-        let immediate =
-            if knows_votes { bound_if_alone } else { None }.map(|index| Confirmation { index, at: ctx.now });
+        let immediate = if knows_votes { bound_if_alone() } else { None }
+            .map(|index| Confirmation { index, at: ctx.now });
         let mut newest_first =
             [immediate, self.freshness.latest, self.freshness.before_locks].into_iter().flatten();
         let valid = newest_first.find(|confirmation| {

@@ -49,6 +49,8 @@ impl Records {
         // If the versions have jumped ahead meanwhile, this yields an earlier index, which is safe.
         let read_at = index.checked_sub(now.version.checked_sub(since.version)?)?;
         let is_complete = since.recovery_id == now.recovery_id && read_at >= self.change_log.floor();
-        is_complete.then(|| self.change_log.after(read_at).map(|(_, key)| key))
+        // Most partitions have no new entry, and a search of their change logs would miss the CPU's cache.
+        let changes = (read_at < index).then(|| self.change_log.after(read_at));
+        is_complete.then(|| changes.into_iter().flatten().map(|(_, key)| key))
     }
 }
