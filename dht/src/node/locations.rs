@@ -128,26 +128,26 @@ impl DhtNode {
         };
         let replicas = (0..copies.get()).map(replica).collect();
         // The slot of the preferred leader rotates with the partition, so that the leaders spread over the
-        // nodes.
-        let preferred =
-            self.shared_leader_slot(partition, &members).unwrap_or(partition.index() % copies.count());
+        // nodes. A shared log has one leader for all, who can occupy several slots in a small ring.
+        let rotating = partition.index() % copies.count();
+        let slots = || (rotating..members.len()).chain(0..rotating.min(members.len()));
+        let of_leader = |leader| slots().find(|slot| members[*slot].id == leader);
+        let preferred = self.shared_leader(partition, &members).and_then(of_leader).unwrap_or(rotating);
         let preferred_slot = Slot::try_from(preferred).unwrap_or(0);
         let position = self.ctx.partitions.chord_position(partition);
         let round_trip = members.iter().map(|n| self.ctx.round_trip(n.id)).max().unwrap_or_default();
         KeyLocation { partition, position, preferred_slot, replicas, round_trip }
     }
 
-    /// The place in `members` of the preferred leader of the partition's shared log, if it seems to have
-    /// joined one.
-    fn shared_leader_slot(&self, partition: PartitionId, members: &[NodeRef]) -> Option<usize> {
+    /// The preferred leader of the partition's shared log, if it seems to have joined one.
+    fn shared_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeId> {
         if !self.replicas.may_share_log(&self.ctx, core::iter::once(partition)) {
             return None;
         }
         // A shared log lists its members in this order.
         let mut by_id = members.to_vec();
         by_id.sort_unstable_by_key(|node| node.id);
-        let leader = self.ctx.leader_order(paxos::shared::log_id(members), &by_id).next()?;
-        members.iter().position(|node| node.id == leader.id)
+        self.ctx.leader_order(paxos::shared::log_id(members), &by_id).next().map(|leader| leader.id)
     }
 
     /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
