@@ -149,10 +149,15 @@ fn system_tests(scope: &str, binary: &Path, filters: &[&str]) -> Result {
     if build_previous("dev").is_err() {
         eprintln!("warning: the last release did not build, so the tests that need it are skipped");
     }
-    run(cargo_test("--workspace --test e2e --test short --")
-        .args(filters)
-        .env("WIRE_TEST_BINARY", binary)
-        .env("WIRE_TEST_SCOPE", scope))
+    let run_with = |words: &[&str]| {
+        run(cargo_test("--workspace --test e2e --test short --")
+            .args(words)
+            .env("WIRE_TEST_BINARY", binary)
+            .env("WIRE_TEST_SCOPE", scope))
+    };
+    // These test programs take only one filter.
+    let are_several = filters.len() > 1 && !filters.iter().any(|word| word.starts_with('-'));
+    if are_several { filters.chunks(1).try_for_each(run_with) } else { run_with(filters) }
 }
 
 fn cargo_test(args: &str) -> Command {
