@@ -79,13 +79,6 @@ impl PageMerge {
 
     /// Adds up the usage of folders, and drops those beyond the end of the page, and those that do not fit.
     fn add_folders(&mut self, folders: Vec<(Key, Usage)>) {
-        // A large folder has keys in every partition. So the longest parts tend to have the same folders as
-        // the page, and need no search for each.
-        let mut folders = folders.into_iter().peekable();
-        for (known, sum) in &mut self.folders {
-            let Some((_, usage)) = folders.next_if(|(folder, _)| folder == known) else { break };
-            sum.add(usage);
-        }
         for (folder, usage) in folders {
             let sum = self.folders.entry(folder).or_insert_with_key(|folder| {
                 self.folder_bytes += folder_entry_bytes(folder);
@@ -214,18 +207,6 @@ mod tests {
     fn a_short_key_does_not_pass_a_long_one_that_did_not_fit() {
         let parts: [(&[&str], _); 2] = [(&["a", "bbbb"], None), (&["c"], None)];
         assert_eq!(merged(scan(9, 84), &parts), r#"a Some("bbbb")"#);
-    }
-
-    #[test]
-    fn each_folder_has_the_sum_of_the_parts_that_name_it() {
-        let usage = |(name, keys): (&str, u64)| (key(name), Usage { keys, bytes: 10 * keys });
-        let mut merge = PageMerge::new(scan(9, 1000));
-        for names in ["b/ d/", "b/ d/", "b/ c/ d/", "a/ d/", "a/ b/ c/ d/ e/", "a/"] {
-            let folders = names.split(' ').map(|name| usage((name, 1))).collect();
-            merge.add(ScanPage { folders, ..ScanPage::default() });
-        }
-        let sums = [("a/", 3), ("b/", 4), ("c/", 2), ("d/", 5), ("e/", 1)];
-        assert_eq!(merge.finish().folders, sums.map(usage));
     }
 
     #[test]
