@@ -63,8 +63,9 @@ impl Consumer {
     pub(crate) fn of_whole_transactions(mut self, mut draw: SimRng) -> Consumer {
         let mut limits = AssemblyLimits::of(usize::MAX);
         if draw.chance(400) {
-            (limits.event_bytes, limits.transaction_events) = (1500, 3);
-            limits.entry_bytes = draw.pick(&[8000, limits.entry_bytes]).unwrap_or(0);
+            limits.event_bytes = 1500;
+            (limits.entry_bytes, limits.transaction_events) =
+                draw.pick(&[(8000, 3), (limits.entry_bytes, 1)]).unwrap_or_default();
         }
         let (marked, seen) = Default::default();
         self.whole = Some(Box::new(Whole { draw, limits, watch: None, marked, seen, problem: None }));
