@@ -529,7 +529,9 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             return AttemptEffect::Nothing;
         }
-        if is_collection_operation(&op) {
+        // A change of logs or leaders makes all waiting watches repeat their attempts. If that counted as
+        // load, it could cause the next change.
+        if caller.attempt <= 1 && is_collection_operation(&op) {
             self.collection_operations += 1;
         }
         self.dispatch_attempt(ctx, caller, op)
