@@ -181,7 +181,7 @@ impl LoadBalancer {
         self.measure(ctx, replicas);
         // A busy collection fills its own messages, and its leader has to be free to move.
         for id in self.busy(ctx, replicas).map(|(p, _)| p.id).collect::<Vec<_>>() {
-            // The partition's own leader measures anew. If it finds no load and joins again, the old rate
+            // The partition's next leader measures the load. If that finds none and rejoins, the old rate
             // must not release the partition a second time.
             if replicas.get(id).is_some_and(|p| p.log.shared_log().is_some()) {
                 self.activity.remove(&id);
