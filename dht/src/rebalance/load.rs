@@ -179,15 +179,7 @@ impl LoadBalancer {
     ) {
         room.expire_promises(ctx, replicas);
         self.measure(ctx, replicas);
-        // A busy collection fills its own messages, and its leader has to be free to move.
-        for id in self.busy(ctx, replicas).map(|(p, _)| p.id).collect::<Vec<_>>() {
-            // The partition's next leader measures the load. If that finds none and rejoins, the old rate
-            // must not release the partition a second time.
-            if replicas.get(id).is_some_and(|p| p.log.shared_log().is_some()) {
-                self.activity.remove(&id);
-            }
-            replicas.release_for_long(ctx, id);
-        }
+        self.keep_busy_in_own_logs(ctx, replicas);
         self.spread_overrides(ctx, replicas, rebalancer);
         if may_move(ctx) {
             let load = self.load(ctx, replicas);
@@ -195,6 +187,25 @@ impl LoadBalancer {
             self.offer_leadership(ctx, replicas, load);
             self.remove_override(ctx, replicas, rebalancer, disputed);
         }
+    }
+
+    /// A busy collection fills its own messages, and its leader has to be free to move. So its partition uses
+    /// no shared log.
+    fn keep_busy_in_own_logs(&mut self, ctx: &Context, replicas: &mut Replicas) {
+        self.activity.retain(|id, activity| {
+            let Some(p) = replicas.get(*id).filter(|p| p.log.is_leader()) else { return true };
+            let is_joined = p.log.shared_log().is_some();
+            // The average of a new leader starts at zero. With the same limit in both logs, a load just above
+            // it would make the partition join before that average has risen, again and again.
+            let rate_min = if is_joined { busy_rate(ctx) } else { busy_rate(ctx).div_ceil(2) };
+            if activity.rate < rate_min {
+                return true;
+            }
+            replicas.release_for_long(ctx, *id);
+            // The partition's next leader measures the load. If that finds none and rejoins, the old rate
+            // must not release the partition a second time.
+            !is_joined
+        });
     }
 
     /// Keeps the nodes' copies of the overrides current: takes over the changed ones from the logs of this

@@ -640,6 +640,29 @@ fn a_partition_with_a_busy_collection_uses_its_own_log() {
     await_sharing(&mut h, &ALL);
 }
 
+/// How often a partition is released in a minute, if one of its collections gets `count` writes at this
+/// interval. It is busy from 20 writes a second.
+fn releases_under_load(collection: &str, count: usize, interval_ms: usize) -> usize {
+    let (mut h, _) = ring(Hosts::with(1, Config { sharing_delay: Duration::from_secs(1), ..config() }));
+    h.cluster.shared_log_checker().take_releases();
+    for step in 0..60_000 / interval_ms {
+        if step < count {
+            h.submit(1, put_item(collection, "key"));
+        }
+        h.advance_ms(interval_ms as u64);
+    }
+    h.cluster.shared_log_checker().take_releases().into_values().sum()
+}
+
+#[test]
+fn a_burst_or_a_barely_busy_collection_releases_its_partition_only_once() {
+    // The names differ in their partitions, and so in which node leads after the release.
+    for collection in ["a", "b", "c", "d"] {
+        assert_eq!(releases_under_load(collection, 500, 2), 1, "a burst in {collection}");
+        assert_eq!(releases_under_load(collection, usize::MAX, 47), 1, "a steady load on {collection}");
+    }
+}
+
 #[test]
 fn a_shared_log_that_decides_nothing_stays_short_and_is_rarely_written_again() {
     const VALUE_BYTES: usize = 900;
