@@ -166,7 +166,9 @@ impl KeyWatch {
             let event = |v1::KeyEvent { key, value, version }| {
                 Ok((key, optional_value(value, &node.address)?.map(|value| Entry { value, version })))
             };
-            let events: Vec<_> = events.into_iter().map(event).collect::<Result<_, Error>>()?;
+            let events = events.into_iter().map(event).collect::<Result<Vec<_>, Error>>();
+            // The stream's next position would skip these events.
+            let events = events.inspect_err(|_| self.stream = None)?;
             self.partitions_unreachable = partitions_unreachable;
             let has_new_position = !position.is_empty();
             if has_new_position {

@@ -156,7 +156,9 @@ impl Watch {
                 let before = e.before.map(|b| Item::of(b, endpoint)).transpose()?;
                 Ok(Event { item: Item::of(item, endpoint)?, before })
             };
-            let events = message.events.into_iter().map(event).collect::<Result<Vec<_>, Error>>()?;
+            let events = message.events.into_iter().map(event).collect::<Result<Vec<_>, Error>>();
+            // The stream's next response would skip this revision.
+            let events = events.inspect_err(|_| self.stream = None)?;
             self.next = self.next.max(message.revision + 1);
             if is_new && !events.is_empty() {
                 self.reached = message.revision;
