@@ -54,7 +54,7 @@ pub(crate) struct Settings {
     /// Leave etcd out
     #[arg(long)]
     no_etcd: bool,
-    /// Write the README's chart into this folder
+    /// Write the chart into this folder
     #[arg(long, value_name = "FOLDER")]
     charts: Option<PathBuf>,
 }

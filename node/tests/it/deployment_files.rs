@@ -81,7 +81,6 @@ fn every_deployment_waits_for_the_stop_timeout() {
         }
     }
     for path in [
-        "README.md",
         "deploy/debian/files/kvnode.service",
         "deploy/docker-compose.yml",
         "deploy/kubernetes/kvnode.yaml",

@@ -1,4 +1,4 @@
-//! The README's recipe for service discovery, on three machines with Docker engines. Each also runs a node.
+//! The guide's recipe for service discovery, on three machines with Docker engines. Each also runs a node.
 
 use crate::deployment::SETTLES_WITHIN;
 use harness::binary::{kvnode, scratch, workspace};
@@ -32,9 +32,12 @@ pub(crate) fn shell(machine: &Machine, script: &str) -> Res<String> {
 
 /// The lines of the recipe, for a ring with a node at `endpoint`.
 pub(crate) fn recipe(endpoint: &str) -> Res<[String; 4]> {
-    let page = std::fs::read_to_string(workspace().join("README.md")).map_err(|e| e.to_string())?;
-    let lines =
-        page.lines().skip_while(|line| !line.starts_with("kvnode agent")).take_while(|line| *line != "```");
+    let page =
+        std::fs::read_to_string(workspace().join("docs/guide/discovery.md")).map_err(|e| e.to_string())?;
+    let lines = page
+        .lines()
+        .skip_while(|line| !line.starts_with("kvnode agent --endpoint 10.2.1.3"))
+        .take_while(|line| *line != "```");
     let adapted = lines.map(|line| {
         line.replace("10.2.1.3", endpoint).replace("traefik ", "traefik --global.checknewversion=false ")
     });

@@ -679,7 +679,7 @@ const CASES: &[Case] = &[
         Need::Engines,
     ),
     case(
-        "container_discovery::the_readmes_recipe_routes_around_a_lost_host",
+        "container_discovery::the_guides_recipe_routes_around_a_lost_host",
         discovery_recipe::on_three_hosts,
         Need::EnginesAndTraefik,
     ),
