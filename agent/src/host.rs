@@ -286,7 +286,7 @@ impl Host {
         let mut checks = registrations.checks_to_run(self.contact() == Contact::Outage);
         self.scripts.judge(&mut checks);
         self.checks.run(checks);
-        self.memory.lock().force(registrations.size_bytes());
+        self.memory.lock().force(registrations.memory_bytes());
         self.has_changed.notify_one();
     }
 

@@ -156,7 +156,7 @@ impl<'a> HostCall<'a> {
 
     fn check_memory(&self, write: &HostWrite) -> Result<(), Diagnostic> {
         let bytes_max = self.host.budget.limits().memory_bytes / MEMORY_DIVISOR;
-        if !write.is_registration() || self.host.registrations.lock().size_bytes() < bytes_max {
+        if !write.is_registration() || self.host.registrations.lock().memory_bytes() < bytes_max {
             return Ok(());
         }
         Err(Diagnostic::new(

@@ -195,13 +195,13 @@ impl Registrations {
         self.entries.values().any(|entry| entry.is_pending)
     }
 
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let bytes = |entry: &Entry| {
             ENTRY_BYTES
                 + entry.authorization.len()
-                + entry.definition.as_ref().map_or(0, Definition::size_bytes)
+                + entry.definition.as_ref().map_or(0, Definition::memory_bytes)
         };
-        self.registry.size_bytes() + self.entries.values().map(bytes).sum::<usize>()
+        self.registry.memory_bytes() + self.entries.values().map(bytes).sum::<usize>()
     }
 
     pub(crate) fn begin_heartbeat(&mut self) {

@@ -36,12 +36,12 @@ const LONG_PAUSE: Duration = Duration::from_secs(30);
 
 /// A request of any type.
 pub(crate) trait Encode: Sync {
-    fn size_bytes(&self) -> usize;
+    fn wire_bytes(&self) -> usize;
     fn write_to(&self, buffer: &mut Vec<u8>);
 }
 
 impl<M: prost::Message> Encode for M {
-    fn size_bytes(&self) -> usize {
+    fn wire_bytes(&self) -> usize {
         self.encoded_len()
     }
 
@@ -100,7 +100,7 @@ impl CallStreams {
     }
 
     fn submit(self: &Arc<Self>, path: &str, request: &dyn Encode, is_write: bool) -> Option<Pending> {
-        let request_bytes = request.size_bytes();
+        let request_bytes = request.wire_bytes();
         let is_large = call_bytes(path, request_bytes) > SHARING_BYTES_MAX;
         if !self.is_enabled || is_large && !is_write {
             return None;

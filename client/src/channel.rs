@@ -71,7 +71,7 @@ impl Channel {
         request: &dyn Encode,
         metadata: MetadataMap,
     ) -> BoxFuture<'static, Result<Bytes, Status>> {
-        let mut message = Vec::with_capacity(request.size_bytes());
+        let mut message = Vec::with_capacity(request.wire_bytes());
         request.write_to(&mut message);
         let request = tonic::Request::from_parts(metadata, Default::default(), Encoded(message.into()));
         let mut grpc = Grpc::new(self.streams.transport().clone()).max_decoding_message_size(usize::MAX);

@@ -97,7 +97,7 @@ impl Client {
             Some(Written::Collection(name)) => Decider { client: self, name, is_collection: true },
             None => return Ok(None),
         };
-        match decider.point(write.request.size_bytes(), begin).await {
+        match decider.point(write.request.wire_bytes(), begin).await {
             Ok(point) => Ok(Some(point)),
             // The key or the caller is refused, and the write's own error says that best. Or a proxy allows
             // only some methods.

@@ -158,8 +158,8 @@ impl Assembler {
     }
 
     /// Its approximate memory.
-    pub fn size_bytes(&self) -> usize {
-        self.buffer.size_bytes()
+    pub fn memory_bytes(&self) -> usize {
+        self.buffer.memory_bytes()
     }
 
     /// Whether the copy cannot become consistent before [`Assembler::set_ends`] is called.
@@ -387,7 +387,7 @@ impl Batch {
     }
 
     fn add(&mut self, partition: PartitionId, events: Vec<WatchEvent>) {
-        self.bytes += events.iter().map(WatchEvent::size_bytes).sum::<usize>();
+        self.bytes += events.iter().map(WatchEvent::wire_bytes).sum::<usize>();
         self.events.extend(events.into_iter().map(|event| (partition, event)));
     }
 }

@@ -380,14 +380,14 @@ fn is_vote(effect: &Effect) -> bool {
 /// The approximate size of a record's data.
 fn record_bytes(record: &WalRecord) -> usize {
     let entry_bytes = |update: &LogUpdate<Command>| -> usize {
-        update.entries.iter().flat_map(|(_, entry)| entry.commands()).map(Command::size_bytes).sum()
+        update.entries.iter().flat_map(|(_, entry)| entry.commands()).map(Command::wire_bytes).sum()
     };
     match record {
         WalRecord::Log { update, .. } => entry_bytes(update),
         WalRecord::SharedCheckpoint { table, update, .. } => {
             TABLE_ROW_BYTES * table.rows().len() + entry_bytes(update)
         }
-        WalRecord::Chunk { chunk, .. } => chunk.size_bytes(),
+        WalRecord::Chunk { chunk, .. } => chunk.wire_bytes(),
         WalRecord::Node(_)
         | WalRecord::Checkpoint { .. }
         | WalRecord::Remove { .. }

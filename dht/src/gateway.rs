@@ -190,7 +190,7 @@ impl Gateway {
         let timeout = operation_timeout(ctx, &operation);
         let op_id = self.allocate_id(ctx);
         let slot_index = Gateway::slot_of(op_id);
-        let size = operation.size_bytes();
+        let size = operation.wire_bytes();
         self.bytes += size;
         let pending = PendingOperation {
             id: op_id,

@@ -704,7 +704,7 @@ impl Partition {
     }
 
     fn proposal_cost(&self, command: &Command) -> ProposalCost {
-        let bytes = command.size_bytes() + command.amplification_bytes();
+        let bytes = command.wire_bytes() + command.amplification_bytes();
         let (work_bytes, recorded_bytes) = if let Command::Execute { action, .. } = command {
             (self.expected_work_bytes(action), self.records.recorded_bytes(action))
         } else {
@@ -740,10 +740,10 @@ impl Partition {
     /// Accounts for an entry that is about to be applied, and returns the work that this will take.
     fn count_decided(&mut self, index: Index, command: &Command) -> usize {
         self.undecided.on_decided(index);
-        let size_bytes = command.size_bytes();
-        self.applied_bytes = self.applied_bytes.wrapping_add(size_bytes);
+        let wire_bytes = command.wire_bytes();
+        self.applied_bytes = self.applied_bytes.wrapping_add(wire_bytes);
         if self.proposed_bytes > 0 {
-            let bytes = size_bytes + command.amplification_bytes();
+            let bytes = wire_bytes + command.amplification_bytes();
             self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
         }
         let work_bytes = self.records.work_bytes(command);

@@ -32,22 +32,22 @@ impl fmt::Display for Ballot {
 /// A command for the state machine. The log needs only its size, to bound messages and memory.
 pub trait Payload {
     /// The approximate encoded size.
-    fn size_bytes(&self) -> usize;
+    fn wire_bytes(&self) -> usize;
 
     /// The approximate memory that it owns.
     fn heap_bytes(&self) -> usize {
-        self.size_bytes()
+        self.wire_bytes()
     }
 }
 
 impl Payload for u32 {
-    fn size_bytes(&self) -> usize {
+    fn wire_bytes(&self) -> usize {
         size_of::<u32>()
     }
 }
 
 impl Payload for char {
-    fn size_bytes(&self) -> usize {
+    fn wire_bytes(&self) -> usize {
         self.len_utf8()
     }
 }
@@ -160,19 +160,19 @@ impl<C: Payload> Entry<C> {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         ENTRY_OVERHEAD_BYTES
             + match &self.command {
                 EntryPayload::NewLeader | EntryPayload::Join => 0,
                 EntryPayload::Shared(SharedOp::Parts(_)) => {
-                    self.commands().map(|command| ROW_BYTES + command.size_bytes()).sum()
+                    self.commands().map(|command| ROW_BYTES + command.wire_bytes()).sum()
                 }
                 EntryPayload::Shared(SharedOp::Adopt(joins) | SharedOp::Cancel(joins)) => {
                     joins.len() * ROW_BYTES
                 }
                 EntryPayload::Shared(SharedOp::Release(ids)) => ids.len() * ROW_BYTES,
                 EntryPayload::Reconfigure(nodes) => nodes.len() * MEMBER_BYTES,
-                EntryPayload::Apply(command) => command.size_bytes(),
+                EntryPayload::Apply(command) => command.wire_bytes(),
             }
     }
 }

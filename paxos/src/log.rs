@@ -119,7 +119,7 @@ impl<C: Payload> Log<C> {
     /// Records the bytes that applying the entry at `index` processes.
     pub(crate) fn set_work(&mut self, index: Index, work_bytes: usize) {
         if let Some(a) = self.offset_of(index).and_then(|i| self.entries.get_mut(i)) {
-            a.cost = a.entry.size_bytes() + work_bytes;
+            a.cost = a.entry.wire_bytes() + work_bytes;
         }
     }
 
@@ -128,7 +128,7 @@ impl<C: Payload> Log<C> {
         let Some(i) = self.offset_of(index) else { return };
         self.mark_changed(index);
         self.payload_bytes += entry.heap_bytes();
-        let new = AcceptedEntry { ballot, cost: entry.size_bytes(), entry };
+        let new = AcceptedEntry { ballot, cost: entry.wire_bytes(), entry };
         match self.entries.get_mut(i) {
             Some(old) => self.payload_bytes -= std::mem::replace(old, new).entry.heap_bytes(),
             None => {

@@ -79,9 +79,9 @@ impl AdminStep {
         }
     }
 
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         if let AdminStep::Load { entries, .. } = self {
-            entries.iter().map(BackupEntry::size_bytes).sum()
+            entries.iter().map(BackupEntry::wire_bytes).sum()
         } else {
             0
         }

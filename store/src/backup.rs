@@ -137,14 +137,14 @@ impl BackupEntry {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let content_bytes = match self {
             BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => {
                 FIELDS_BYTES
             }
             BackupEntry::Key { value, .. } => FIELDS_BYTES + value.as_bytes().len(),
             // An item's size includes most of its numbers.
-            BackupEntry::Item { item, .. } => FIELDS_BYTES / 2 + item.size_bytes(),
+            BackupEntry::Item { item, .. } => FIELDS_BYTES / 2 + item.wire_bytes(),
         };
         self.routing_key().as_bytes().len() + content_bytes
     }

@@ -85,7 +85,7 @@ pub enum DeltaCursor {
 
 impl DeltaCursor {
     /// The bytes of its names.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             DeltaCursor::Start | DeltaCursor::End => 0,
             DeltaCursor::Key(name) | DeltaCursor::Lease(name, _) | DeltaCursor::Collection(name) => {
@@ -123,7 +123,7 @@ impl DeltaPageBuilder {
     }
 
     pub(crate) fn push(&mut self, change: BackupChange) {
-        self.count_work(change.size_bytes());
+        self.count_work(change.wire_bytes());
         self.changes.push(change);
     }
 }

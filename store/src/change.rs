@@ -394,7 +394,7 @@ impl Change {
 
     /// Bytes of the values that it carries.
     #[inline]
-    pub fn size_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         let len = |v: &Value| v.as_bytes().len();
         match self {
             Change::Delete { .. } | Change::SetTtl { .. } => 0,
@@ -413,7 +413,7 @@ impl Change {
         }
     }
 
-    /// How many bytes it may add to a value beyond [`Change::size_bytes`]. Only the `copy` operation of a
+    /// How many bytes it may add to a value beyond [`Change::value_bytes`]. Only the `copy` operation of a
     /// patch adds any.
     #[inline]
     pub fn amplification_bytes(&self) -> usize {

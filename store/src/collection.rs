@@ -278,11 +278,11 @@ impl CollectionEdit {
     }
 
     /// Approximate size of the payload.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         const OTHER_EDIT_BYTES: usize = 16;
         const GRANTED_LEASE_BYTES: usize = 24;
         let Some(txn) = self.txn() else { return OTHER_EDIT_BYTES };
-        txn.size_bytes() + GRANTED_LEASE_BYTES * self.granted_leases().count()
+        txn.wire_bytes() + GRANTED_LEASE_BYTES * self.granted_leases().count()
     }
 
     /// The updates in it.
@@ -315,8 +315,8 @@ pub struct EditResult {
 
 impl EditResult {
     /// Approximate size of the returned keys and values.
-    pub fn size_bytes(&self) -> usize {
-        self.txn.as_ref().map_or(0, TxnResult::size_bytes)
+    pub fn wire_bytes(&self) -> usize {
+        self.txn.as_ref().map_or(0, TxnResult::wire_bytes)
     }
 }
 

@@ -413,12 +413,12 @@ impl CommandResult {
 
     /// An upper bound of the encoded keys and values in it.
     #[inline]
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             CommandResult::Done { value, .. } | CommandResult::Refused { value, .. } => {
                 value.as_ref().map_or(0, |v| v.as_bytes().len())
             }
-            CommandResult::Edited(edited) => (**edited).as_ref().map_or(0, EditResult::size_bytes),
+            CommandResult::Edited(edited) => (**edited).as_ref().map_or(0, EditResult::wire_bytes),
             CommandResult::Conflict(keys) => {
                 keys.iter().map(|key| KEY_LENGTH_BYTES + key.as_bytes().len()).sum()
             }
@@ -429,10 +429,10 @@ impl CommandResult {
             | CommandResult::NameSpent { .. }
             | CommandResult::Closed => 0,
             CommandResult::Evaluated(evaluated) | CommandResult::EvaluatedAt(evaluated, _) => {
-                evaluated.size_bytes()
+                evaluated.wire_bytes()
             }
-            CommandResult::Concluded(concluded) => concluded.size_bytes(),
-            CommandResult::Joint(result) => result.size_bytes(),
+            CommandResult::Concluded(concluded) => concluded.wire_bytes(),
+            CommandResult::Joint(result) => result.wire_bytes(),
         }
     }
 
@@ -450,17 +450,17 @@ impl CommandResult {
                 let results = (**edited).as_ref().ok().and_then(|edited| edited.txn.as_ref());
                 size_of::<EditResult>() + results.map_or(0, TxnResult::heap_bytes)
             }
-            CommandResult::Conflict(keys) => self.size_bytes() + size_of::<Key>() * keys.capacity(),
+            CommandResult::Conflict(keys) => self.wire_bytes() + size_of::<Key>() * keys.capacity(),
             CommandResult::Evaluated(_) | CommandResult::EvaluatedAt(..) => {
-                self.size_bytes() + size_of::<Evaluated>()
+                self.wire_bytes() + size_of::<Evaluated>()
             }
-            CommandResult::Joint(_) => self.size_bytes() + size_of::<JointResult>(),
+            CommandResult::Joint(_) => self.wire_bytes() + size_of::<JointResult>(),
             CommandResult::Concluded(concluded) => {
                 let results = concluded.edited().and_then(|edited| edited.txn.as_ref());
                 let results_bytes =
-                    results.map_or(0, TxnResult::heap_bytes) + concluded.evaluated.size_bytes();
+                    results.map_or(0, TxnResult::heap_bytes) + concluded.evaluated.wire_bytes();
                 // A denial that names keys has no results, and only its encoded size counts those keys.
-                size_of::<Concluded>() + self.size_bytes().max(results_bytes)
+                size_of::<Concluded>() + self.wire_bytes().max(results_bytes)
             }
             CommandResult::Done { .. }
             | CommandResult::Refused { .. }
@@ -469,7 +469,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Forgotten
-            | CommandResult::NameSpent { .. } => self.size_bytes(),
+            | CommandResult::NameSpent { .. } => self.wire_bytes(),
         }
     }
 
@@ -605,26 +605,26 @@ impl Command {
 
     /// An upper bound of its encoded size, which it exceeds by a small factor at most.
     #[inline]
-    pub fn size_bytes(&self) -> usize {
-        // The most frequent case is handled inline, as in `Action::size_bytes`.
+    pub fn wire_bytes(&self) -> usize {
+        // The most frequent case is handled inline, as in `Action::wire_bytes`.
         if let Command::Execute { action, .. } = self {
-            HEADER_BYTES + action.size_bytes()
+            HEADER_BYTES + action.wire_bytes()
         } else {
             self.measure()
         }
     }
 
-    /// The general case of `size_bytes`, which is not inlined.
+    /// The general case of `wire_bytes`, which is not inlined.
     fn measure(&self) -> usize {
         let content_bytes = match self {
-            Command::Execute { action, .. } => action.size_bytes(),
+            Command::Execute { action, .. } => action.wire_bytes(),
             Command::Expire { keys } => keys.iter().map(|(key, _)| expired_key_bytes(key)).sum(),
             Command::ExpireLease { collection, .. }
             | Command::Compact { collection, .. }
             | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
-            Command::History(step) => step.size_bytes(),
-            Command::Joint(part) => part.size_bytes(),
-            Command::FinishPlaced { places, .. } => places.size_bytes(),
+            Command::History(step) => step.wire_bytes(),
+            Command::Joint(part) => part.wire_bytes(),
+            Command::FinishPlaced { places, .. } => places.wire_bytes(),
             Command::OverridePlacement { members } => NODE_ID_BYTES * members.len(),
             Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
             Command::CheckpointLeases { collection, leases } => {
@@ -646,7 +646,9 @@ impl Command {
 
 /// The size of an [`Action::Commit`] or an [`Action::Lock`] of these keys.
 fn intents_bytes(keys: &[(Key, ObservedState, Intent)]) -> usize {
-    keys.iter().map(|(key, _, intent)| INTENT_FIELDS_BYTES + key.as_bytes().len() + intent.size_bytes()).sum()
+    keys.iter()
+        .map(|(key, _, intent)| INTENT_FIELDS_BYTES + key.as_bytes().len() + intent.value_bytes())
+        .sum()
 }
 
 /// What one key adds to the size of [`Command::Expire`].
@@ -657,7 +659,7 @@ pub(crate) fn expired_key_bytes(key: &Key) -> usize {
 impl Action {
     /// An upper bound of its encoded keys, values and lists.
     #[inline]
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         // The nodes ask for this about twenty times for each write, so the most frequent case is handled
         // inline.
         if let Action::Change { key, change: Change::Put { value, .. }, .. } = self {
@@ -668,25 +670,25 @@ impl Action {
 
     fn measure(&self) -> usize {
         match self {
-            Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
-            Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),
+            Action::Change { key, change, .. } => key.as_bytes().len() + change.value_bytes(),
+            Action::Edit { collection, edit } => collection.as_bytes().len() + edit.wire_bytes(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => intents_bytes(keys),
             Action::Decide { participants, .. } => PARTICIPANT_BYTES * participants.len(),
-            Action::Restore { step, .. } => step.size_bytes(),
+            Action::Restore { step, .. } => step.wire_bytes(),
             Action::RaiseRevision { collection, .. } => collection.as_bytes().len(),
-            Action::Administer { collection, step } => collection.as_bytes().len() + step.size_bytes(),
-            Action::Prepare { accesses, .. } => accesses.size_bytes(),
+            Action::Administer { collection, step } => collection.as_bytes().len() + step.wire_bytes(),
+            Action::Prepare { accesses, .. } => accesses.wire_bytes(),
             Action::Conclude(conclusion) => {
-                HEADER_BYTES + conclusion.participants.size_bytes() + conclusion.accesses.size_bytes()
+                HEADER_BYTES + conclusion.participants.wire_bytes() + conclusion.accesses.wire_bytes()
             }
             Action::ConcludeOnce(conclusion) => {
-                let collection_bytes = conclusion.collection.as_ref().map_or(0, CollectionPart::size_bytes);
+                let collection_bytes = conclusion.collection.as_ref().map_or(0, CollectionPart::wire_bytes);
                 HEADER_BYTES
-                    + conclusion.participants.size_bytes()
-                    + conclusion.accesses.size_bytes()
+                    + conclusion.participants.wire_bytes()
+                    + conclusion.accesses.wire_bytes()
                     + collection_bytes
             }
-            Action::ConcludeJointly(commit) => commit.size_bytes(),
+            Action::ConcludeJointly(commit) => commit.wire_bytes(),
             Action::Abort { .. } | Action::Resolve { .. } | Action::Fence { .. } | Action::FenceOnce(_) => 0,
         }
     }

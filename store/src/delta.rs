@@ -58,9 +58,9 @@ impl BackupChange {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let names_bytes = match self {
-            BackupChange::Put(entry) => return entry.size_bytes(),
+            BackupChange::Put(entry) => return entry.wire_bytes(),
             BackupChange::Delete(position) | BackupChange::Keep(position) => match position {
                 BackupPosition::Item(name, key) => name.as_bytes().len() + key.as_bytes().len(),
                 BackupPosition::Key(name) | BackupPosition::Lease(name, _) | BackupPosition::Quota(name) => {

@@ -55,9 +55,9 @@ pub struct Listing {
 
 impl Listing {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        let items = self.items.iter().map(|(name, state)| name.size_bytes() + state.size_bytes());
-        items.chain(self.next.iter().map(|next| next.size_bytes())).sum()
+    pub fn wire_bytes(&self) -> usize {
+        let items = self.items.iter().map(|(name, state)| name.wire_bytes() + state.wire_bytes());
+        items.chain(self.next.iter().map(|next| next.wire_bytes())).sum()
     }
 }
 

@@ -51,7 +51,7 @@ impl Default for DigestCursor {
 
 impl DigestCursor {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         CURSOR_FIELDS_BYTES + self.collection.as_bytes().len() + self.key.as_bytes().len()
     }
 }
@@ -84,7 +84,7 @@ impl ItemState {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         STATE_FIELDS_BYTES + self.value.as_ref().map_or(0, |value| value.as_bytes().len())
     }
 }

@@ -398,7 +398,7 @@ impl ExpiryTimers {
                 }
                 Expiring::Restore(collection, restore) => Command::ExpireRestore { collection, restore },
             };
-            bytes += command.size_bytes() + records.work_bytes(&command) / WORK_PER_ROUND_BYTE;
+            bytes += command.wire_bytes() + records.work_bytes(&command) / WORK_PER_ROUND_BYTE;
             commands.push(command);
         }
         if !keys.is_empty() {

@@ -53,10 +53,10 @@ pub enum HistoryStep {
 }
 
 impl HistoryStep {
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         match self {
-            HistoryStep::SetRules(rules) => rules.all.iter().map(Rule::size_bytes).sum(),
-            HistoryStep::Trim(trim) => trim.size_bytes(),
+            HistoryStep::SetRules(rules) => rules.all.iter().map(Rule::wire_bytes).sum(),
+            HistoryStep::Trim(trim) => trim.wire_bytes(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the Paxos log how large a [`Command`] is: encoded (`size_bytes`), and in memory (`heap_bytes`).
+//! Tells the Paxos log how large a [`Command`] is: encoded (`wire_bytes`), and in memory (`heap_bytes`).
 //!
 //! The memory is estimated as the encoded size plus the vectors of keys, comparisons and operations in a
 //! client's write.
@@ -9,8 +9,8 @@ use crate::transaction::once::CollectionPart;
 
 impl paxos::Payload for Command {
     #[inline]
-    fn size_bytes(&self) -> usize {
-        Command::size_bytes(self)
+    fn wire_bytes(&self) -> usize {
+        Command::wire_bytes(self)
     }
 
     #[inline]
@@ -23,7 +23,7 @@ impl paxos::Payload for Command {
         } else {
             0
         };
-        Command::size_bytes(self) + lists
+        Command::wire_bytes(self) + lists
     }
 }
 

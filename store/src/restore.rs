@@ -143,10 +143,10 @@ pub enum RestoreStep {
 }
 
 impl RestoreStep {
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         match self {
-            RestoreStep::Load(entries) => entries.iter().map(BackupEntry::size_bytes).sum(),
-            RestoreStep::Standby(step) => step.size_bytes(),
+            RestoreStep::Load(entries) => entries.iter().map(BackupEntry::wire_bytes).sum(),
+            RestoreStep::Standby(step) => step.wire_bytes(),
             RestoreStep::Begin { .. }
             | RestoreStep::BeginHigh { .. }
             | RestoreStep::Finish

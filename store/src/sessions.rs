@@ -53,7 +53,7 @@ pub fn cached_bytes(result: &CommandResult) -> usize {
 }
 
 fn is_large_refusal(result: &CommandResult) -> bool {
-    matches!(result, CommandResult::Refused { .. }) && result.size_bytes() > REFUSED_VALUE_BYTES_MAX
+    matches!(result, CommandResult::Refused { .. }) && result.wire_bytes() > REFUSED_VALUE_BYTES_MAX
 }
 
 fn total_bytes(results: &[(u64, CommandResult)]) -> usize {
@@ -110,12 +110,12 @@ impl ClientSession {
     /// The cached result of this sequence number, unless it is above [`SMALL_RESULT_BYTES`].
     pub fn small_result(&self, seq: u64) -> Option<&CommandResult> {
         let (_, result) = &self.results[self.search(seq).ok()?];
-        if result.size_bytes() <= SMALL_RESULT_BYTES { Some(result) } else { None }
+        if result.wire_bytes() <= SMALL_RESULT_BYTES { Some(result) } else { None }
     }
 
     /// Approximate bytes of keys and values in the cached responses.
-    pub fn size_bytes(&self) -> usize {
-        self.results.iter().map(|(_, answer)| answer.size_bytes()).sum()
+    pub fn wire_bytes(&self) -> usize {
+        self.results.iter().map(|(_, answer)| answer.wire_bytes()).sum()
     }
 }
 

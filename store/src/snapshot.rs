@@ -95,12 +95,12 @@ pub struct SnapshotChunk {
 
 impl SnapshotChunk {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let records = self.records.iter().map(|(key, record)| {
             record_wire_bytes(key, record.as_ref().and_then(|r| r.value.as_ref()).map(ValueRef::from))
         });
-        let histories = self.histories.iter().map(KeyHistoryChunk::size_bytes);
-        let metadata_bytes = self.metadata.as_ref().map_or(0, |metadata| metadata.size_bytes());
+        let histories = self.histories.iter().map(KeyHistoryChunk::wire_bytes);
+        let metadata_bytes = self.metadata.as_ref().map_or(0, |metadata| metadata.wire_bytes());
         CHUNK_FIELDS_BYTES + records.chain(histories).sum::<usize>() + metadata_bytes
     }
 
@@ -301,7 +301,7 @@ impl Records {
         whole.truncate_results(out.metadata_bytes_max);
         // `Form::Whole` is possible only before the first round. It must include the leases, and it cannot
         // encode the state that later releases have added (`needs_parts`).
-        if rounds == 0 && whole.size_bytes() <= last_bytes_max && lists_leases && !whole.needs_parts() {
+        if rounds == 0 && whole.wire_bytes() <= last_bytes_max && lists_leases && !whole.needs_parts() {
             return Form::Whole(Box::new(whole));
         }
         if rounds > ROUNDS_TO_LIMIT {
@@ -426,7 +426,7 @@ fn add_history(
     budget: &mut ChunkBudget,
 ) {
     let (history, rest) = collection.history_chunk(name, key, since, budget.bytes_left);
-    budget.spend(history.size_bytes());
+    budget.spend(history.wire_bytes());
     chunk.histories.push(history);
     if let Some(revision) = rest {
         out.mark_changed(SnapshotCursor::CollectionKey(name.clone(), key.clone()), revision);

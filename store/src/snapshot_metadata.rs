@@ -61,9 +61,9 @@ impl SnapshotMetadata {
     }
 
     /// An upper bound of its encoded size.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         match &self.0 {
-            Form::Whole(whole) => whole.size_bytes(),
+            Form::Whole(whole) => whole.wire_bytes(),
             Form::Part(part) => part.changes.iter().map(change_bytes).sum(),
         }
     }
@@ -211,7 +211,7 @@ impl Item {
 fn decision_bytes(decision: &Decision) -> usize {
     match decision {
         Decision::Committed(Participants::Unplaced(ids)) => PARTITION_ID_BYTES * ids.len(),
-        Decision::Committed(Participants::Placed(places)) => places.size_bytes(),
+        Decision::Committed(Participants::Placed(places)) => places.wire_bytes(),
         Decision::Aborted => 0,
     }
 }
@@ -242,13 +242,13 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
     };
     let of_item = item.as_ref().map_or(0, |item| match item {
         Item::Partition { placement_override, .. } => NODE_ID_BYTES * placement_override.len(),
-        Item::Result(result) => result.size_bytes(),
-        Item::Lock(lock) => lock.intent.size_bytes(),
+        Item::Result(result) => result.wire_bytes(),
+        Item::Lock(lock) => lock.intent.value_bytes(),
         Item::Decision(decision) => decision_bytes(decision),
-        Item::SpentNames(spent) => spent.size_bytes(),
-        Item::History(outline) => outline.size_bytes(),
-        Item::Events(run) => run.size_bytes(),
-        Item::PlacedEvents(run, placed) => run.size_bytes() + placed.size_bytes(),
+        Item::SpentNames(spent) => spent.wire_bytes(),
+        Item::History(outline) => outline.wire_bytes(),
+        Item::Events(run) => run.wire_bytes(),
+        Item::PlacedEvents(run, placed) => run.wire_bytes() + placed.wire_bytes(),
         Item::Session { .. }
         | Item::Commit { .. }
         | Item::Ttl { .. }
@@ -268,7 +268,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
 
 impl Whole {
     /// An upper bound of its encoded size.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         // The most bytes that the numbers, tags and lengths of each kind of entry encode to.
         const PARTITION_BYTES: usize = 96;
         const SESSION_BYTES: usize = 48;
@@ -283,10 +283,10 @@ impl Whole {
             + NODE_ID_BYTES * self.placement_override.len()
             + COMMIT_BYTES * self.commits.len();
         for (_, session) in &self.sessions {
-            bytes += SESSION_BYTES + ITEM_BYTES * session.results.len() + session.size_bytes();
+            bytes += SESSION_BYTES + ITEM_BYTES * session.results.len() + session.wire_bytes();
         }
         for (key, lock) in &self.locks {
-            bytes += LOCK_BYTES + key.as_bytes().len() + lock.intent.size_bytes();
+            bytes += LOCK_BYTES + key.as_bytes().len() + lock.intent.value_bytes();
         }
         for (_, decision) in &self.decisions {
             bytes += DECISION_BYTES + decision_bytes(decision);
@@ -319,7 +319,7 @@ impl Whole {
     /// Truncates the cached results that are larger than `bytes_max`.
     pub(crate) fn truncate_results(&mut self, bytes_max: usize) {
         let results = self.sessions.iter_mut().flat_map(|(_, session)| &mut session.results);
-        for (_, result) in results.filter(|(_, result)| result.size_bytes() > bytes_max) {
+        for (_, result) in results.filter(|(_, result)| result.wire_bytes() > bytes_max) {
             *result = result.truncated();
         }
     }

@@ -67,9 +67,9 @@ impl StagedChange {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
-            StagedChange::Put(entry) => 1 + entry.size_bytes(),
+            StagedChange::Put(entry) => 1 + entry.wire_bytes(),
             StagedChange::Delete(BackupPosition::Item(name, key)) => {
                 DELETE_FIELDS_BYTES + name.as_bytes().len() + key.as_bytes().len()
             }
@@ -111,9 +111,9 @@ pub enum StandbyStep {
 }
 
 impl StandbyStep {
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         if let StandbyStep::Stage(changes) = self {
-            changes.iter().map(StagedChange::size_bytes).sum()
+            changes.iter().map(StagedChange::wire_bytes).sum()
         } else {
             0
         }

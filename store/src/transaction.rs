@@ -162,7 +162,7 @@ impl Intent {
     }
 
     /// Bytes of its value.
-    pub fn size_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         self.value().map_or(0, |value| value.as_bytes().len())
     }
 }

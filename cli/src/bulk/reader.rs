@@ -50,7 +50,7 @@ impl Item {
         str::from_utf8(&self.key).ok()
     }
 
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn data_bytes(&self) -> usize {
         self.key.len() + self.value.as_bytes().len()
     }
 }
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
 
     fn accept(&mut self, items: Vec<Item>, is_more: bool) {
         self.next = items.last().filter(|_| is_more).map(|last| [&last.key[..], b"\0"].concat());
-        let bytes: usize = items.iter().map(Item::size_bytes).sum();
+        let bytes: usize = items.iter().map(Item::data_bytes).sum();
         let fitting = u64::try_from(PAGE_BYTES * items.len() / bytes.max(1)).unwrap_or(u64::MAX);
         self.page_keys = fitting.clamp(1, PAGE_KEYS_MAX.min(self.page_keys * 8));
         self.page = items.into();

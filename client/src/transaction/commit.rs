@@ -67,20 +67,20 @@ fn request(draft: &mut Draft<'_>) -> v1::CommitRequest {
 
 /// Returns an empty point if the log stands for it.
 async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Bytes, Error> {
-    let (decider, size_bytes) = (draft.decider(), turn.commit_bytes);
+    let (decider, wire_bytes) = (draft.decider(), turn.commit_bytes);
     if let Some(reservation) = turn.reservation.take() {
-        if reservation.serves(size_bytes) {
+        if reservation.serves(wire_bytes) {
             return Ok(reservation.point);
         }
         decider.release(reservation).await;
     }
-    if size_bytes < LARGE_COMMIT_BYTES
+    if wire_bytes < LARGE_COMMIT_BYTES
         && draft.collection.is_none()
         && draft.log.is_some_and(Log::stands_for_point)
     {
         return Ok(Bytes::new());
     }
-    decider.point(size_bytes, Instant::now()).await
+    decider.point(wire_bytes, Instant::now()).await
 }
 
 /// Sends a request until it has a response. The error is "not applied" only if every sending was refused.

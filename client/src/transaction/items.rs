@@ -110,9 +110,9 @@ impl CollectionPart {
     /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected
     /// keys.
     async fn fetch(&mut self, mut keys: BTreeSet<String>, turn: &mut Turn) -> Result<(), Error> {
-        if let Some(ExpectedItems { keys, prefixes, commit_bytes: Some(size_bytes), .. }) = &self.expected {
+        if let Some(ExpectedItems { keys, prefixes, commit_bytes: Some(wire_bytes), .. }) = &self.expected {
             let (keys, prefixes) = (keys.iter().cloned().collect(), prefixes.iter().cloned().collect());
-            turn.reservation = Some(self.decider().reserve(keys, prefixes, self.retry, *size_bytes).await?);
+            turn.reservation = Some(self.decider().reserve(keys, prefixes, self.retry, *wire_bytes).await?);
         }
         keys.extend(self.expected.take().into_iter().flat_map(|expected| expected.keys));
         keys.retain(|key| !self.reads.contains_key(key) && !self.is_written(key));

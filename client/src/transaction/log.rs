@@ -80,7 +80,7 @@ impl Log {
             && self.point_lifetime.is_some_and(|(sent, lifetime)| sent.elapsed() < lifetime)
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(super) fn wire_bytes(&self) -> usize {
         self.encoded.len()
     }
 

@@ -179,7 +179,7 @@ impl PlainPart {
         }
         keys.retain(|key| !self.reads.contains_key(key) && !self.is_written(key));
         let listed: Vec<String> = keys.iter().cloned().collect();
-        if self.calls.is_empty() && self.log.size_bytes() > CARRIED_LOG_BYTES_MAX {
+        if self.calls.is_empty() && self.log.wire_bytes() > CARRIED_LOG_BYTES_MAX {
             self.reads.extend(self.log.separate_for_reads().read(listed, false).await?);
             self.unlogged.extend(keys);
         } else if together && keys.len() <= OPERATIONS_PER_CALL_MAX {

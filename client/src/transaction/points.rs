@@ -93,27 +93,27 @@ impl<'a> Decider<'a> {
     }
 
     /// Returns a point for a commit of this size. The deadline of the read counts from `begin`.
-    pub(crate) async fn point(self, size_bytes: usize, begin: Instant) -> Result<Bytes, Error> {
-        let is_small = size_bytes < LARGE_COMMIT_BYTES;
+    pub(crate) async fn point(self, wire_bytes: usize, begin: Instant) -> Result<Bytes, Error> {
+        let is_small = wire_bytes < LARGE_COMMIT_BYTES;
         if is_small && let Some(point) = self.client.0.points.get(&self.sharing()) {
             return Ok(point);
         }
         let sent = Instant::now();
-        let point = self.read(self.request(size_bytes), begin).await?;
+        let point = self.read(self.request(wire_bytes), begin).await?;
         if is_small {
             self.remember(point.clone(), sent);
         }
         Ok(point.point)
     }
 
-    /// Reserves keys of the collection for a retry whose last commit had `size_bytes`, and waits for its
+    /// Reserves keys of the collection for a retry whose last commit had `wire_bytes`, and waits for its
     /// turn.
     pub(super) async fn reserve(
         self,
         reserved_keys: Vec<String>,
         reserved_prefixes: Vec<String>,
         retry: Retry,
-        size_bytes: usize,
+        wire_bytes: usize,
     ) -> Result<Reservation, Error> {
         let (sent, Retry { conflicts, place, last_run_ms, wait_ms }) = (Instant::now(), retry);
         let request = v1::PointRequest {
@@ -123,13 +123,13 @@ impl<'a> Decider<'a> {
             place: Some(place),
             last_run_milliseconds: last_run_ms,
             wait_milliseconds: wait_ms,
-            ..self.request(size_bytes)
+            ..self.request(wire_bytes)
         };
         let point = self.read(request, sent).await?;
         // The ring allows for twice the announced size.
-        let size_bytes_max =
-            if size_bytes < LARGE_COMMIT_BYTES { LARGE_COMMIT_BYTES } else { 2 * size_bytes };
-        Ok(Reservation { until: usable_until(&point, sent), point: point.point, size_bytes_max })
+        let wire_bytes_max =
+            if wire_bytes < LARGE_COMMIT_BYTES { LARGE_COMMIT_BYTES } else { 2 * wire_bytes };
+        Ok(Reservation { until: usable_until(&point, sent), point: point.point, wire_bytes_max })
     }
 
     /// Ends a reservation with an empty commit, which logs nothing.
@@ -141,9 +141,9 @@ impl<'a> Decider<'a> {
         _ = timeout(RELEASE_TIMEOUT, self.client.run_as(self.target(), Effect::Write, call)).await;
     }
 
-    fn request(self, size_bytes: usize) -> v1::PointRequest {
+    fn request(self, wire_bytes: usize) -> v1::PointRequest {
         let decider = if self.is_collection { WireDecider::Collection } else { WireDecider::Key };
-        let commit_bytes = if size_bytes < LARGE_COMMIT_BYTES { 0 } else { ring::to_u64(size_bytes) };
+        let commit_bytes = if wire_bytes < LARGE_COMMIT_BYTES { 0 } else { ring::to_u64(wire_bytes) };
         v1::PointRequest { decider: Some(decider(self.name.to_owned())), commit_bytes, ..Default::default() }
     }
 
@@ -160,13 +160,13 @@ impl<'a> Decider<'a> {
 pub(super) struct Reservation {
     pub(super) point: Bytes,
     until: Instant,
-    size_bytes_max: usize,
+    wire_bytes_max: usize,
 }
 
 impl Reservation {
     /// Whether its point should be used for a commit of this size.
-    pub(super) fn serves(&self, size_bytes: usize) -> bool {
-        Instant::now() < self.until && size_bytes < self.size_bytes_max
+    pub(super) fn serves(&self, wire_bytes: usize) -> bool {
+        Instant::now() < self.until && wire_bytes < self.wire_bytes_max
     }
 }
 

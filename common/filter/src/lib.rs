@@ -50,7 +50,7 @@ impl FilterSource {
     }
 
     /// The bytes of its text and its parameters.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let parameters = self.parameters.iter().map(|(name, value)| name.len() + value.as_bytes().len());
         self.expression.len() + parameters.sum::<usize>()
     }

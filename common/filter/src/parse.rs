@@ -33,8 +33,8 @@ type Parsed<T> = Result<T, SyntaxError>;
 
 /// With a `schema`, the expression is one of Consul's API, in which text needs no quotes.
 pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Filter> {
-    if source.size_bytes() > SOURCE_BYTES_MAX {
-        let size = source.size_bytes();
+    if source.wire_bytes() > SOURCE_BYTES_MAX {
+        let size = source.wire_bytes();
         return fail(
             0,
             format!("with its parameters it has {size} bytes, and the limit is {SOURCE_BYTES_MAX}"),

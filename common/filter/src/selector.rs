@@ -46,7 +46,7 @@ pub(crate) fn continues_name(letter: char) -> bool {
 
 impl Selector {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         self.0.iter().map(|name| 2 + name.len()).sum()
     }
 

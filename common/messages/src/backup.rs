@@ -46,8 +46,8 @@ pub enum BackupOp {
 
 impl BackupOp {
     /// Approximate size on the wire, beyond that of any small message.
-    pub fn size_bytes(&self) -> usize {
-        if let BackupOp::Changes(request) = self { request.size_bytes() } else { 0 }
+    pub fn wire_bytes(&self) -> usize {
+        if let BackupOp::Changes(request) = self { request.wire_bytes() } else { 0 }
     }
 }
 
@@ -91,15 +91,15 @@ pub enum BackupOpResult {
 
 impl BackupOpResult {
     /// Approximate size on the wire.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             BackupOpResult::Pinned(_, pin) => 24 * (pin.locked_by.len() + pin.commits.len()),
-            BackupOpResult::Page(page) => page.entries.iter().map(BackupEntry::size_bytes).sum(),
-            BackupOpResult::Changes(page) => page.size_bytes(),
+            BackupOpResult::Page(page) => page.entries.iter().map(BackupEntry::wire_bytes).sum(),
+            BackupOpResult::Changes(page) => page.wire_bytes(),
             BackupOpResult::ExpiringPage(page, left_ms) => {
-                page.entries.iter().map(BackupEntry::size_bytes).sum::<usize>() + 10 * left_ms.len()
+                page.entries.iter().map(BackupEntry::wire_bytes).sum::<usize>() + 10 * left_ms.len()
             }
-            BackupOpResult::ExpiringChanges(page, left_ms) => page.size_bytes() + 10 * left_ms.len(),
+            BackupOpResult::ExpiringChanges(page, left_ms) => page.wire_bytes() + 10 * left_ms.len(),
             BackupOpResult::Progress { .. } => size_of::<PartitionProgress>(),
             BackupOpResult::Confirmed(_)
             | BackupOpResult::Inspected { .. }

@@ -121,7 +121,7 @@ pub struct ChainPins {
 }
 
 impl ChainPins {
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         PARTITION_BYTES * (1 + self.partitions.len())
     }
 }
@@ -163,8 +163,8 @@ pub struct ChangesRequest {
 }
 
 impl ChangesRequest {
-    pub(crate) fn size_bytes(&self) -> usize {
-        PARTITION_BYTES * self.sources.len() + self.cursor.size_bytes()
+    pub(crate) fn wire_bytes(&self) -> usize {
+        PARTITION_BYTES * self.sources.len() + self.cursor.wire_bytes()
     }
 }
 
@@ -180,8 +180,8 @@ pub struct ChangesPage {
 }
 
 impl ChangesPage {
-    pub(crate) fn size_bytes(&self) -> usize {
-        self.changes.iter().map(BackupChange::size_bytes).sum::<usize>() + self.cursor.size_bytes()
+    pub(crate) fn wire_bytes(&self) -> usize {
+        self.changes.iter().map(BackupChange::wire_bytes).sum::<usize>() + self.cursor.wire_bytes()
     }
 }
 

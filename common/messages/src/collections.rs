@@ -60,8 +60,8 @@ pub const JOINT_REVISIONS_MAX: usize = 512;
 
 impl Query {
     /// The size of its transaction. Other queries are small.
-    pub fn size_bytes(&self) -> usize {
-        if let Query::Txn(txn) = self { txn.size_bytes() } else { 0 }
+    pub fn wire_bytes(&self) -> usize {
+        if let Query::Txn(txn) = self { txn.wire_bytes() } else { 0 }
     }
 
     /// The query of one lease, whose cost depends on its keys only if they are needed.
@@ -120,22 +120,22 @@ pub enum QueryData {
 
 impl QueryResult {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match &self.data {
-            QueryData::Page(page) => page.items.iter().map(CollectionItem::size_bytes).sum(),
-            QueryData::Changes { revisions, .. } => revisions.iter().map(RevisionEvents::size_bytes).sum(),
+            QueryData::Page(page) => page.items.iter().map(CollectionItem::wire_bytes).sum(),
+            QueryData::Changes { revisions, .. } => revisions.iter().map(RevisionEvents::wire_bytes).sum(),
             QueryData::Leases(leases) | QueryData::LeasePage { leases, .. } => 8 * leases.len(),
             QueryData::JointRevisions(revisions) => 10 * revisions.len(),
-            QueryData::LeaseSummaries(leases) => leases.iter().map(LeaseSummary::size_bytes).sum(),
-            QueryData::Revisions(page) => page.size_bytes(),
+            QueryData::LeaseSummaries(leases) => leases.iter().map(LeaseSummary::wire_bytes).sum(),
+            QueryData::Revisions(page) => page.wire_bytes(),
             QueryData::Lease(None) => 0,
             QueryData::Lease(Some(view)) | QueryData::LeaseKeyPage { view, .. } => {
                 view.keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
             }
             QueryData::Renewed(leases) => 16 * leases.len(),
-            QueryData::Txn(result) => result.size_bytes(),
-            QueryData::Summary(summary) => summary.size_bytes(),
-            QueryData::Versions(page) => page.versions.iter().map(CollectionItem::size_bytes).sum(),
+            QueryData::Txn(result) => result.wire_bytes(),
+            QueryData::Summary(summary) => summary.wire_bytes(),
+            QueryData::Versions(page) => page.versions.iter().map(CollectionItem::wire_bytes).sum(),
         }
     }
 }
@@ -170,7 +170,7 @@ impl CollectionSummary {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         132 + self.name.as_bytes().len()
     }
 }
@@ -217,7 +217,7 @@ pub struct LeaseSummary {
 
 impl LeaseSummary {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         48 + self.view.keys.first().map_or(0, |key| key.as_bytes().len())
     }
 }

@@ -97,7 +97,7 @@ pub struct ItemReservation {
 
 impl PointRead {
     /// An upper bound of its encoded keys.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let keys = self.reservation.iter().flat_map(|r| r.keys.iter().chain([&r.collection]));
         keys.map(|key| 4 + key.as_bytes().len()).sum()
     }

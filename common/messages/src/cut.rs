@@ -132,15 +132,15 @@ pub enum CutMessage {
 
 impl CutMessage {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             CutMessage::Pinned(_, pins) => {
-                pins.partitions.size_bytes() + 24 * (pins.locked_by.len() + pins.commits.len())
+                pins.partitions.wire_bytes() + 24 * (pins.locked_by.len() + pins.commits.len())
             }
             CutMessage::Confirm(_, second) => 24 * second.committed.len() + 32 * second.readers.len(),
-            CutMessage::Confirmed(_, partitions, _) => partitions.size_bytes(),
-            CutMessage::LinkOpened(_, cut) => cut.nodes.iter().map(|(_, pins)| pins.size_bytes()).sum(),
-            CutMessage::LinkConfirmed(_, pins, _) => pins.size_bytes(),
+            CutMessage::Confirmed(_, partitions, _) => partitions.wire_bytes(),
+            CutMessage::LinkOpened(_, cut) => cut.nodes.iter().map(|(_, pins)| pins.wire_bytes()).sum(),
+            CutMessage::LinkConfirmed(_, pins, _) => pins.wire_bytes(),
             CutMessage::Open(..)
             | CutMessage::OpenLink(_)
             | CutMessage::PinLink(..)

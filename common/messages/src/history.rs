@@ -132,26 +132,26 @@ impl RuleUsage {
 
 impl HistoryOp {
     /// The size of its keys.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             HistoryOp::Read(HistoryRead::Summary(_) | HistoryRead::End(_)) => 0,
             HistoryOp::Read(HistoryRead::Key(query)) => query.key.as_bytes().len(),
-            HistoryOp::Trim(trim) => trim.size_bytes(),
+            HistoryOp::Trim(trim) => trim.wire_bytes(),
         }
     }
 }
 
 impl HistoryAnswer {
     /// Its approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             HistoryAnswer::Summary { rules, .. } => {
-                rules.iter().map(|usage| 48 + usage.rule.size_bytes()).sum()
+                rules.iter().map(|usage| 48 + usage.rule.wire_bytes()).sum()
             }
             HistoryAnswer::Key(_, None) | HistoryAnswer::End(_) => 0,
             HistoryAnswer::Key(_, Some(found)) => {
-                found.rule.size_bytes()
-                    + found.events.iter().map(|(event, _)| event.size_bytes()).sum::<usize>()
+                found.rule.wire_bytes()
+                    + found.events.iter().map(|(event, _)| event.memory_bytes()).sum::<usize>()
             }
         }
     }

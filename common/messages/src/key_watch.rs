@@ -160,7 +160,7 @@ impl Progress {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let unfinished = self.unfinished.iter().flat_map(|u| [&u.collection, &u.from]);
         let names = self.unlisted_from.iter().chain(unfinished).chain(self.relisted.keys());
         8 + names.map(|name| 12 + name.as_bytes().len()).sum::<usize>()
@@ -260,7 +260,7 @@ impl WatchEvent {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let item_bytes = self.item.as_ref().map_or(0, |key| key.as_bytes().len());
         let value_bytes = self.value.as_ref().map_or(0, |v| v.as_bytes().len());
         let placed_bytes = self.placed.as_deref().map_or(0, PlacedEntry::bytes_per_event);
@@ -358,7 +358,7 @@ pub fn has_prefix(key: &Key, prefixes: &[Key]) -> bool {
 
 impl ChangePoll {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let prefixes = self.prefixes.iter().map(|prefix| 2 + prefix.as_bytes().len());
         6 * (self.led.len() + self.sought.len()) + prefixes.sum::<usize>()
     }
@@ -366,7 +366,7 @@ impl ChangePoll {
 
 impl ChangePollReply {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let changes = self.reports.iter().flat_map(|report| &report.changes);
         12 * self.reports.len() + changes.map(|(_, key)| 6 + key.as_bytes().len()).sum::<usize>()
     }
@@ -436,8 +436,8 @@ pub struct TransactionPoll {
 
 impl TransactionPoll {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.poll.size_bytes() + 4 * self.events_max.len() + 12 * self.awaited.len()
+    pub fn wire_bytes(&self) -> usize {
+        self.poll.wire_bytes() + 4 * self.events_max.len() + 12 * self.awaited.len()
     }
 }
 
@@ -452,8 +452,8 @@ pub struct TransactionReply {
 
 impl TransactionReply {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.reply.size_bytes() + self.notes.iter().map(|(_, placed)| 6 + placed.size_bytes()).sum::<usize>()
+    pub fn wire_bytes(&self) -> usize {
+        self.reply.wire_bytes() + self.notes.iter().map(|(_, placed)| 6 + placed.wire_bytes()).sum::<usize>()
     }
 }
 
@@ -483,18 +483,18 @@ impl From<TransactionReply> for WatchReply {
 
 impl HistoryPoll {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        let progress_bytes: usize = self.progress.values().map(Progress::size_bytes).sum();
-        self.poll.size_bytes() + self.rule.as_bytes().len() + progress_bytes
+    pub fn wire_bytes(&self) -> usize {
+        let progress_bytes: usize = self.progress.values().map(Progress::wire_bytes).sum();
+        self.poll.wire_bytes() + self.rule.as_bytes().len() + progress_bytes
     }
 }
 
 impl WatchReply {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let bytes = |report: &WatchReport| {
-            let progress_bytes = report.progress.as_deref().map_or(0, Progress::size_bytes);
-            16 + progress_bytes + report.events.iter().map(WatchEvent::size_bytes).sum::<usize>()
+            let progress_bytes = report.progress.as_deref().map_or(0, Progress::wire_bytes);
+            16 + progress_bytes + report.events.iter().map(WatchEvent::wire_bytes).sum::<usize>()
         };
         self.reports.iter().map(bytes).sum()
     }

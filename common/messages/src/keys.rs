@@ -59,7 +59,7 @@ impl KeyQuery {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let after = self.page_start().and_then(|(_, after)| after);
         self.prefix().as_bytes().len() + after.map_or(0, |key| key.as_bytes().len())
     }
@@ -84,7 +84,7 @@ pub struct KeyInfo {
 
 impl KeyInfo {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         40 + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |value| value.as_bytes().len())
     }
 }
@@ -100,7 +100,7 @@ pub struct KeyPage {
 
 impl KeyPage {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.keys.iter().map(KeyInfo::size_bytes).sum()
+    pub fn wire_bytes(&self) -> usize {
+        self.keys.iter().map(KeyInfo::wire_bytes).sum()
     }
 }

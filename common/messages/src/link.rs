@@ -39,10 +39,10 @@ pub enum Lane {
 impl Lane {
     /// The lane of a message of this size, which is the same on both hops of a relay.
     #[inline]
-    pub fn of(message: &Message, size_bytes: usize) -> Lane {
+    pub fn of(message: &Message, wire_bytes: usize) -> Lane {
         match message {
             Message::Relay { messages, .. } => {
-                messages.first().map_or(Lane::Other, |first| Lane::of(first, size_bytes))
+                messages.first().map_or(Lane::Other, |first| Lane::of(first, wire_bytes))
             }
             // Later entries must not overtake a request for hashes. Only one with a single slice can be
             // large.
@@ -68,7 +68,7 @@ impl Lane {
             | Message::TransactionPollReply(..)
             | Message::SweepReply(_)
             | Message::ScanReply(..)
-            | Message::Cut(_) => Lane::Replies(size_bytes.next_power_of_two().ilog2()),
+            | Message::Cut(_) => Lane::Replies(wire_bytes.next_power_of_two().ilog2()),
             Message::SnapshotChunk { .. } | Message::LastCopy { .. } | Message::SnapshotAbort { .. } => {
                 Lane::Snapshots
             }
@@ -140,19 +140,19 @@ impl Class {
 
     /// The class of a message of this size in this lane.
     #[inline]
-    pub fn of(lane: Lane, size_bytes: usize) -> Class {
+    pub fn of(lane: Lane, wire_bytes: usize) -> Class {
         match lane {
             Lane::Control => Class::Control,
             Lane::Snapshots => Class::Snapshot,
-            Lane::Log(_) | Lane::Attempts(_) | Lane::Replies(_) | Lane::Other => Class::by_size(size_bytes),
+            Lane::Log(_) | Lane::Attempts(_) | Lane::Replies(_) | Lane::Other => Class::by_size(wire_bytes),
         }
     }
 
     /// The class of entries, attempts and replies of this size.
-    pub fn by_size(size_bytes: usize) -> Class {
-        if size_bytes <= SMALL_BYTES_MAX {
+    pub fn by_size(wire_bytes: usize) -> Class {
+        if wire_bytes <= SMALL_BYTES_MAX {
             Class::Small
-        } else if size_bytes <= MEDIUM_BYTES_MAX {
+        } else if wire_bytes <= MEDIUM_BYTES_MAX {
             Class::Medium
         } else {
             Class::Large

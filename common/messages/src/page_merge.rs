@@ -49,7 +49,7 @@ impl PageMerge {
 
     /// The approximate memory of the entries.
     pub fn memory_bytes(&self) -> usize {
-        let entry_bytes = |found: &Found| size_of::<Found>() + found.item.size_bytes();
+        let entry_bytes = |found: &Found| size_of::<Found>() + found.item.wire_bytes();
         self.page.found.iter().map(entry_bytes).sum::<usize>()
             + usize::try_from(self.folder_bytes).unwrap_or(0)
     }

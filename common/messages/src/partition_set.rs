@@ -51,7 +51,7 @@ impl PartitionSet {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         self.0.len()
     }
 }

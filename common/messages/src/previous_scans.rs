@@ -51,9 +51,9 @@ pub struct FindQuery {
 
 impl FindQuery {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let name = if let FindScope::Collection { name, .. } = &self.scope { name.as_bytes() } else { &[] };
-        name.len() + self.span.size_bytes() + self.filter.as_deref().map_or(0, FilterSource::size_bytes)
+        name.len() + self.span.wire_bytes() + self.filter.as_deref().map_or(0, FilterSource::wire_bytes)
     }
 }
 
@@ -74,8 +74,8 @@ pub struct FindPage {
 
 impl FindPage {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.found.iter().map(|found| 16 + found.item.size_bytes()).sum()
+    pub fn wire_bytes(&self) -> usize {
+        self.found.iter().map(|found| 16 + found.item.wire_bytes()).sum()
     }
 }
 
@@ -129,18 +129,18 @@ pub struct SweepQuery {
 
 impl SweepQuery {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let bytes = |key: &Key| 2 + key.as_bytes().len();
         match &self.target {
             SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after } => {
                 bytes(prefix) + after.as_ref().map_or(0, bytes)
             }
             SweepTarget::Range { span, filter, .. } => {
-                span.size_bytes() + filter.as_deref().map_or(0, FilterSource::size_bytes)
+                span.wire_bytes() + filter.as_deref().map_or(0, FilterSource::wire_bytes)
             }
             SweepTarget::Keys(keys) => keys.iter().map(bytes).sum(),
             SweepTarget::Collections(from) => bytes(from),
-            SweepTarget::Count(span) => span.size_bytes(),
+            SweepTarget::Count(span) => span.wire_bytes(),
         }
     }
 }
@@ -190,9 +190,9 @@ pub struct SweepReply {
 
 impl SweepReply {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        let found = self.page.found.iter().map(|found| 16 + found.item.size_bytes());
-        self.partitions.size_bytes() + found.sum::<usize>()
+    pub fn wire_bytes(&self) -> usize {
+        let found = self.page.found.iter().map(|found| 16 + found.item.wire_bytes());
+        self.partitions.wire_bytes() + found.sum::<usize>()
     }
 }
 

@@ -303,15 +303,15 @@ impl Scan {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let bytes = |key: &Key| 2 + key.as_bytes().len();
         let named = if let ScanSpace::Named(keys) = &self.space { keys.iter().map(bytes).sum() } else { 0 };
         named
             + self.collection().map_or(0, bytes)
-            + self.span.size_bytes()
-            + self.role.as_ref().map_or(0, ScanRole::size_bytes)
-            + self.order.as_ref().map_or(0, |order| order.field.size_bytes() + order.ranks.size_bytes())
-            + self.filter.as_deref().map_or(0, FilterSource::size_bytes)
+            + self.span.wire_bytes()
+            + self.role.as_ref().map_or(0, ScanRole::wire_bytes)
+            + self.order.as_ref().map_or(0, |order| order.field.wire_bytes() + order.ranks.wire_bytes())
+            + self.filter.as_deref().map_or(0, FilterSource::wire_bytes)
             + self.folders.as_ref().map_or(0, |folders| bytes(&folders.prefix) + bytes(&folders.delimiter))
     }
 }
@@ -369,11 +369,11 @@ pub struct ScanPage {
 
 impl ScanPage {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let folder_bytes: usize = self.folders.iter().map(|(name, _)| 24 + name.as_bytes().len()).sum();
         folder_bytes
             + 10 * (self.read_points.len() + self.ends.len())
-            + self.found.iter().map(|found| 16 + found.item.size_bytes()).sum::<usize>()
+            + self.found.iter().map(|found| 16 + found.item.wire_bytes()).sum::<usize>()
     }
 
     /// If some partitions may have measured keys beyond `next`, the bound at which `scan` has to end when it

@@ -39,7 +39,7 @@ pub struct Report {
 
 impl SharedLogMessage {
     /// The approximate encoded size of its lists.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         ROW_BYTES
             * match self {
                 Self::InvitationRequest | Self::Invitation | Self::SnapshotRequest => 0,

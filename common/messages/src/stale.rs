@@ -47,11 +47,11 @@ impl StaleTarget {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         if let StaleTarget::Scan(scan) = self {
-            return scan.size_bytes();
+            return scan.wire_bytes();
         }
-        if let StaleTarget::Keys(query) = self { query.size_bytes() } else { self.name().as_bytes().len() }
+        if let StaleTarget::Keys(query) = self { query.wire_bytes() } else { self.name().as_bytes().len() }
     }
 }
 
@@ -85,12 +85,12 @@ pub enum StaleData {
 
 impl StaleData {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             StaleData::Key(found) => found.as_ref().map_or(0, |(_, value)| value.as_bytes().len()),
-            StaleData::Queried(result) => result.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
-            StaleData::Keys(page) => page.size_bytes(),
-            StaleData::Scanned(page) => page.as_ref().as_ref().map_or(0, ScanPage::size_bytes),
+            StaleData::Queried(result) => result.as_ref().as_ref().map_or(0, QueryResult::wire_bytes),
+            StaleData::Keys(page) => page.wire_bytes(),
+            StaleData::Scanned(page) => page.as_ref().as_ref().map_or(0, ScanPage::wire_bytes),
         }
     }
 }

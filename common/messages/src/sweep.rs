@@ -68,7 +68,7 @@ pub struct ScanReply {
 
 impl ScanReply {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.partitions.size_bytes() + self.page.size_bytes()
+    pub fn wire_bytes(&self) -> usize {
+        self.partitions.wire_bytes() + self.page.wire_bytes()
     }
 }

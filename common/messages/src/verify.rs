@@ -23,8 +23,8 @@ pub struct StateSlice {
 
 impl StateSlice {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        8 + self.from.as_ref().map_or(0, |from| from.size_bytes())
+    pub fn wire_bytes(&self) -> usize {
+        8 + self.from.as_ref().map_or(0, |from| from.wire_bytes())
     }
 }
 
@@ -85,9 +85,9 @@ pub struct DifferingItem {
 
 impl DifferingItem {
     /// An upper bound of its encoded size, and roughly its memory.
-    pub fn size_bytes(&self) -> usize {
-        let states = self.states.iter().map(|state| 32 + state.as_ref().map_or(0, ItemState::size_bytes));
-        64 + self.name.size_bytes() + states.sum::<usize>()
+    pub fn wire_bytes(&self) -> usize {
+        let states = self.states.iter().map(|state| 32 + state.as_ref().map_or(0, ItemState::wire_bytes));
+        64 + self.name.wire_bytes() + states.sum::<usize>()
     }
 }
 
@@ -106,8 +106,8 @@ pub struct DifferenceReport {
 
 impl DifferenceReport {
     /// An upper bound of its encoded size, and roughly its memory.
-    pub fn size_bytes(&self) -> usize {
-        let items: usize = self.items.iter().map(DifferingItem::size_bytes).sum();
+    pub fn wire_bytes(&self) -> usize {
+        let items: usize = self.items.iter().map(DifferingItem::wire_bytes).sum();
         128 + 64 * self.groups.iter().flatten().count() + items
     }
 
@@ -246,19 +246,19 @@ pub enum VerifyMessage {
 
 impl VerifyMessage {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
-            Self::Hash { slices, .. } => slices.iter().map(StateSlice::size_bytes).sum(),
+            Self::Hash { slices, .. } => slices.iter().map(StateSlice::wire_bytes).sum(),
             Self::Hashes { hashes, .. } => 6 * hashes.len(),
             Self::Diverged(divergence) => 32 * (divergence.majority.len() + divergence.minority.len()),
-            Self::Disputed(partitions) => partitions.size_bytes(),
+            Self::Disputed(partitions) => partitions.wire_bytes(),
             Self::Survey { .. } | Self::Keep { .. } | Self::DiskProgress { .. } => 0,
             Self::Progress { states, .. } => 3 * states.len(),
             Self::WitnessedHashes { hashes, dependent, .. } => 6 * hashes.len() + 14 * dependent.len(),
             Self::Confirmed(rounds) => 13 * rounds.len(),
-            Self::List { slice, .. } => slice.size_bytes(),
-            Self::Listed { listing, .. } => listing.as_ref().map_or(0, Listing::size_bytes),
-            Self::Report(report) => report.size_bytes(),
+            Self::List { slice, .. } => slice.wire_bytes(),
+            Self::Listed { listing, .. } => listing.as_ref().map_or(0, Listing::wire_bytes),
+            Self::Report(report) => report.wire_bytes(),
             Self::Verdict(Verdict { divergence, blamed, .. }) => {
                 32 * (divergence.majority.len() + divergence.minority.len() + blamed.len())
             }

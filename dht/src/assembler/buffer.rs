@@ -110,7 +110,7 @@ impl Buffer {
         }
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         let lane_bytes = 2 * size_of::<Lane>() * self.lanes.len();
         let ahead_bytes = 2 * size_of::<EntryName>() * self.ahead.len();
         self.event_bytes + self.entry_bytes + lane_bytes + ahead_bytes + 2 * size_of_val(&self.watermarks[..])
@@ -241,7 +241,7 @@ impl Buffer {
             self.entry_bytes += transaction.bytes;
         }
         let count = events.len();
-        let bytes = events.iter().map(|event| size_of::<WatchEvent>() + event.size_bytes()).sum();
+        let bytes = events.iter().map(|event| size_of::<WatchEvent>() + event.wire_bytes()).sum();
         let lane = self.lanes.entry(partition).or_default();
         lane.entries.push_back(Entry {
             index,

@@ -86,13 +86,13 @@ pub(super) fn split_by_size(entries: Vec<BackupEntry>, bytes_max: usize) -> Vec<
     let mut batches: Vec<Vec<BackupEntry>> = Vec::new();
     let mut bytes = 0;
     for entry in entries {
-        bytes += entry.size_bytes();
+        bytes += entry.wire_bytes();
         if bytes <= bytes_max
             && let Some(batch) = batches.last_mut()
         {
             batch.push(entry);
         } else {
-            bytes = entry.size_bytes();
+            bytes = entry.wire_bytes();
             batches.push(vec![entry]);
         }
     }

@@ -112,11 +112,11 @@ fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Resul
             StagedChange::Delete(position) => ctx.partition(position.routing_key()),
         };
         let (batch, bytes) = open.entry(id).or_default();
-        if !batch.is_empty() && *bytes + change.size_bytes() > ctx.config.batch_bytes_max {
+        if !batch.is_empty() && *bytes + change.wire_bytes() > ctx.config.batch_bytes_max {
             batches.push((id, core::mem::take(batch)));
             *bytes = 0;
         }
-        *bytes += change.size_bytes();
+        *bytes += change.wire_bytes();
         batch.push(change);
     }
     batches.extend(open.into_iter().map(|(id, (batch, _))| (id, batch)));

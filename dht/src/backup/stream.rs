@@ -168,7 +168,7 @@ impl Streams {
                 stream.pages = 1;
                 continue;
             }
-            let page_bytes = answer.as_ref().map_or(0, BackupOpResult::size_bytes);
+            let page_bytes = answer.as_ref().map_or(0, BackupOpResult::wire_bytes);
             let is_page = answer.is_ok_and(|page| stream.sources.on_page(partition, page).is_some());
             if !is_page {
                 self.end(ctx, gateway, backup);

@@ -25,7 +25,7 @@ impl FilterCache {
         let filter = Arc::new(Filter::compile(source).ok()?);
         self.0.truncate(FILTERS_MAX - 1);
         self.0.push_front((Arc::clone(source), Arc::clone(&filter)));
-        let work_bytes = COMPILE_WORK_BYTES * source.size_bytes() + filter.pattern_work_bytes();
+        let work_bytes = COMPILE_WORK_BYTES * source.wire_bytes() + filter.pattern_work_bytes();
         *work_left = work_left.saturating_sub(work_bytes);
         Some(filter)
     }

@@ -265,9 +265,9 @@ impl Context {
 
     /// Counts a message that is about to be sent towards its link's backlog, until the next report.
     #[inline]
-    pub(crate) fn count_for_link(&mut self, id: NodeId, lane: Lane, size_bytes: usize) {
+    pub(crate) fn count_for_link(&mut self, id: NodeId, lane: Lane, wire_bytes: usize) {
         let Some(link) = self.links.all.get_mut(&id) else { return };
-        let class = Class::of(lane, size_bytes);
+        let class = Class::of(lane, wire_bytes);
         // Two kinds of messages are not counted, because no report would clear them: a small one that is
         // written at once, and one that is relayed through another member because the direct link is broken.
         let is_written_at_once = class <= Class::Small && !link.has_backlog();
@@ -277,9 +277,9 @@ impl Context {
         if !link.has_backlog() {
             link.valid_until = self.now + EVENT_VALID_FOR;
         }
-        link.backlog_bytes[class.index()] += size_bytes;
+        link.backlog_bytes[class.index()] += wire_bytes;
         if matches!(lane, Lane::Log(_)) {
-            link.log_backlog_bytes[class.index()] += size_bytes;
+            link.log_backlog_bytes[class.index()] += wire_bytes;
         }
         self.process.set_link_room(id, link.room_for_entries());
     }
@@ -343,11 +343,11 @@ impl Context {
     /// Whether a client's operation or a reply of this size would wait for a third of the operation's
     /// deadline. Sending it would only make later ones miss theirs too.
     #[inline]
-    pub(crate) fn is_link_overloaded(&self, id: NodeId, size_bytes: usize) -> bool {
-        size_bytes >= PAYLOAD_BYTES_MIN
+    pub(crate) fn is_link_overloaded(&self, id: NodeId, wire_bytes: usize) -> bool {
+        wire_bytes >= PAYLOAD_BYTES_MIN
             && self.links.all.get(&id).is_some_and(|link| {
                 let bytes_max = link.capacity.bytes_within(self.config.operation_deadline / 3);
-                bytes_max.is_some_and(|max| link.backlog_bytes[Class::by_size(size_bytes).index()] > max)
+                bytes_max.is_some_and(|max| link.backlog_bytes[Class::by_size(wire_bytes).index()] > max)
             })
     }
 }

@@ -56,7 +56,7 @@ pub(super) fn rewrite_oldest(
                 journal.rewrite = None;
                 return;
             };
-            bytes += chunk.size_bytes();
+            bytes += chunk.wire_bytes();
             let is_last = chunk.is_last();
             journal.write_chunk(stream, chunk);
             if is_last {

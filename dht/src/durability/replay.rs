@@ -310,7 +310,7 @@ impl Replay {
         }
         // The WAL may begin after the first chunk of a stream, whose other chunks are then useless.
         if let Some(open) = self.streams.get_mut(&key).filter(|open| open.stream.id == stream.id) {
-            open.bytes += chunk.size_bytes();
+            open.bytes += chunk.wire_bytes();
             open.complete = open.receiver.receive(chunk);
         }
     }
@@ -353,7 +353,7 @@ impl Replay {
             return Ok(());
         };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
-        let bytes = entries().map(|entry| size_of_val(entry) + entry.size_bytes()).sum::<usize>();
+        let bytes = entries().map(|entry| size_of_val(entry) + entry.wire_bytes()).sum::<usize>();
         // Deferred puts wait until `apply_deferred`, or until an update of this replica has an entry of
         // another kind.
         let is_deferred = !replica.is_damaged && entries().all(is_plain_put);
@@ -435,7 +435,7 @@ impl Replay {
                 };
                 replica.partition.decide_part(part, written_ms);
                 if !replica.is_damaged && is_plain_put(&part.entry) {
-                    self.deferred_bytes += size_of_val(&*part.entry) + part.entry.size_bytes();
+                    self.deferred_bytes += size_of_val(&*part.entry) + part.entry.wire_bytes();
                 } else {
                     replica.apply_decided();
                 }

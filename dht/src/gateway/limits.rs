@@ -102,7 +102,7 @@ pub(crate) fn check_edit(
     if let Some(failure) = edit.txn().and_then(|txn| check_ops(config, txn)) {
         return Some(failure);
     }
-    let size_bytes = collection.as_bytes().len() + edit.size_bytes();
+    let size_bytes = collection.as_bytes().len() + edit.wire_bytes();
     if let Some(failure) = check_action_size(size_bytes, config.payload_bytes_max()) {
         return Some(failure);
     }
@@ -211,7 +211,7 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
         return Some(failure);
     }
     // A change can carry two values, which must fit into one message together.
-    let action_bytes = key.as_bytes().len() + change.size_bytes();
+    let action_bytes = key.as_bytes().len() + change.value_bytes();
     if let Some(failure) = check_action_size(action_bytes, config.payload_bytes_max()) {
         return Some(failure);
     }

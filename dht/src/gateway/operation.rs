@@ -165,13 +165,13 @@ impl GatewayOp {
     }
 
     /// Bytes of keys and values that the operation carries.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         if let GatewayOp::Query(_, query) = self {
-            query.size_bytes()
+            query.wire_bytes()
         } else if let GatewayOp::Point(read) = self {
-            read.size_bytes()
+            read.wire_bytes()
         } else {
-            self.action().map_or(0, Action::size_bytes)
+            self.action().map_or(0, Action::wire_bytes)
         }
     }
 }

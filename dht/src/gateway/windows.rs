@@ -16,7 +16,7 @@ struct LargeWrite {
     /// The write's place in the gateway's table of pending operations. Unlike the operation's id, it never
     /// changes.
     slot: usize,
-    size_bytes: usize,
+    wire_bytes: usize,
 }
 
 /// The queue of each partition that has large writes. Those within the window come first.
@@ -29,11 +29,11 @@ impl Windows {
         &mut self,
         partition: PartitionId,
         slot: usize,
-        size_bytes: usize,
+        wire_bytes: usize,
         window_bytes: usize,
     ) -> bool {
         let writes = self.0.entry(partition).or_default();
-        writes.push_back(LargeWrite { slot, size_bytes });
+        writes.push_back(LargeWrite { slot, wire_bytes });
         count_within(writes, window_bytes) == writes.len()
     }
 
@@ -63,7 +63,7 @@ fn count_within(writes: &VecDeque<LargeWrite>, window_bytes: usize) -> usize {
         if start >= window_bytes {
             return count;
         }
-        start += write.size_bytes;
+        start += write.wire_bytes;
     }
     writes.len()
 }

@@ -44,10 +44,10 @@ pub(super) const SKIPPED_BYTES: usize = 4;
 /// The most entries of `Progress::relisted`. The client stores them with its position, so a watch with more
 /// fails.
 const RELISTED_MAX: usize = 4096;
-/// The fixed part of `WatchEvent::size_bytes`. The event of a collection's key also counts the collection's
+/// The fixed part of `WatchEvent::wire_bytes`. The event of a collection's key also counts the collection's
 /// name.
 const EVENT_BYTES_MIN: usize = 48;
-/// The fixed part of `CollectionItem::size_bytes`. An *item* is a key of a collection with its value.
+/// The fixed part of `CollectionItem::wire_bytes`. An *item* is a key of a collection with its value.
 const ITEM_BYTES_MIN: usize = 40;
 
 /// What is left of the work and the size of one reply.
@@ -162,7 +162,7 @@ impl HistoryReader<'_> {
                 if self.budget.is_spent() {
                     break;
                 }
-            } else if reported_bytes > 0 && reported_bytes + change.size_bytes() > self.budget.entry_bytes {
+            } else if reported_bytes > 0 && reported_bytes + change.memory_bytes() > self.budget.entry_bytes {
                 // The rest of the entry needs another message. Its first event always passes, so that the
                 // watch advances.
                 self.budget.bytes = 0;
@@ -171,7 +171,7 @@ impl HistoryReader<'_> {
             let is_last_of_entry = changes.peek().is_none_or(|next| next.index != change.index);
             self.move_past(change, is_last_of_entry);
             if self.is_wanted(change) {
-                reported_bytes += change.size_bytes();
+                reported_bytes += change.memory_bytes();
                 self.report_change(change);
             } else {
                 self.budget.spend(SKIPPED_BYTES);
@@ -215,7 +215,7 @@ impl HistoryReader<'_> {
                 if let Some(placed) = &placed
                     && self.events.last().is_none_or(|last| last.index != index)
                 {
-                    self.budget.spend(placed.size_bytes() - placed.bytes_per_event());
+                    self.budget.spend(placed.memory_bytes() - placed.bytes_per_event());
                 }
                 self.push(WatchEvent {
                     value,
@@ -238,7 +238,7 @@ impl HistoryReader<'_> {
     }
 
     fn push(&mut self, event: WatchEvent) {
-        self.budget.spend(event.size_bytes());
+        self.budget.spend(event.wire_bytes());
         self.budget.events = self.budget.events.saturating_sub(1);
         self.events.push(event);
     }

@@ -196,7 +196,7 @@ impl Lanes {
         if events.is_empty() {
             return;
         }
-        let bytes: usize = events.iter().map(|event| size_of::<WatchEvent>() + event.size_bytes()).sum();
+        let bytes: usize = events.iter().map(|event| size_of::<WatchEvent>() + event.wire_bytes()).sum();
         self[partition].recent.extend(events);
         self.batches.push_back((partition, up_to, bytes));
         self.bytes += bytes;

@@ -216,7 +216,7 @@ impl Waiting {
 
     /// Whether the reply has room for all these events.
     pub(super) fn has_room(&self, events: &[&WatchEvent]) -> bool {
-        let bytes: usize = events.iter().map(|event| event.size_bytes()).sum();
+        let bytes: usize = events.iter().map(|event| event.wire_bytes()).sum();
         events.is_empty()
             || self.events.len() + events.len() <= self.events_max && self.bytes + bytes <= REPLY_BYTES_MAX
     }
@@ -224,7 +224,7 @@ impl Waiting {
     /// Adds events to the reply.
     pub(super) fn take(&mut self, partition: PartitionId, events: &[&WatchEvent]) {
         for event in events {
-            self.bytes += event.size_bytes();
+            self.bytes += event.wire_bytes();
             self.has_news = true;
             self.events.push((partition, (*event).clone()));
         }

@@ -27,7 +27,7 @@ fn summarize(ctx: &Context, result: &AttemptResult) -> Option<(u64, u32)> {
     let AttemptResult::Queried(queried) = result else { return None };
     let queried = queried.as_ref().as_ref().ok()?;
     let QueryData::Page(page) = &queried.data else { return None };
-    let is_large = queried.size_bytes() >= ctx.config.large_bytes_min() / SMALL_PAGE_DIVISOR;
+    let is_large = queried.wire_bytes() >= ctx.config.large_bytes_min() / SMALL_PAGE_DIVISOR;
     is_large.then(|| (queried.revision, checksum::of_page(page)))
 }
 

@@ -84,10 +84,10 @@ impl Partition {
     /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none
     /// of the room.
     #[inline]
-    pub(crate) fn renew_health_room(&mut self, action: &Action, size_bytes: usize) {
+    pub(crate) fn renew_health_room(&mut self, action: &Action, memory_bytes: usize) {
         // The collection's size does not include this write yet, nor the others that are proposed but not
         // applied.
-        let undecided_bytes = self.proposed_bytes + size_bytes;
+        let undecided_bytes = self.proposed_bytes + memory_bytes;
         if let Some((collection, edit)) = action.edit() {
             // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit,
             // or each deletion would grant the whole room again.
@@ -105,7 +105,7 @@ impl Partition {
 
     /// Decides on a write that a full ring would otherwise refuse. Returns `None` if the write may use its
     /// collection's room.
-    pub(crate) fn check_health_room(&mut self, action: &Action, size_bytes: usize) -> Option<Rejection> {
+    pub(crate) fn check_health_room(&mut self, action: &Action, memory_bytes: usize) -> Option<Rejection> {
         let Some((name, edit)) = action.edit() else { return Some(Rejection::Full) };
         if action.adds_plain_data_to_edit() {
             // This commit also adds keys outside the collection. They would never use up the room, which is
@@ -127,7 +127,7 @@ impl Partition {
         *stored = Some(bytes_max);
         let collection = self.records.collections().get(name);
         let free_bytes = bytes_max.saturating_sub(collection.data_bytes());
-        if size_bytes > free_bytes
+        if memory_bytes > free_bytes
             || name.as_bytes() == SERVICE_REGISTRY && is_registration(&collection, edit)
         {
             Some(Rejection::Full)
@@ -135,7 +135,7 @@ impl Partition {
             // The write fits by itself. If it does not fit together with those that are proposed but not
             // applied, it gets `Busy` and is retried, because they may turn out to replace values, and so to
             // take none of the room.
-            (size_bytes + self.proposed_bytes > free_bytes).then_some(Rejection::Busy)
+            (memory_bytes + self.proposed_bytes > free_bytes).then_some(Rejection::Busy)
         }
     }
 }

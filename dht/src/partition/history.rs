@@ -203,7 +203,7 @@ impl Partition {
                 end = SearchEnd::Full;
                 break;
             }
-            bytes += event.size_bytes();
+            bytes += event.memory_bytes();
             events.push((event.clone(), milliseconds(self.event_age(ctx, event.index))));
         }
         Some(KeyEvents { rule: queue.rule().clone(), loss: floor.loss, events, end })

@@ -59,7 +59,7 @@ struct WaitingKey {
 }
 
 impl WaitingKey {
-    fn size_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         ENTRY_BYTES + self.key.heap_bytes() + self.previous.as_ref().map_or(0, |value| value.as_bytes().len())
     }
 }
@@ -361,7 +361,7 @@ impl Indexes {
                     index.update(records, &change.key, change.previous.as_ref(), was_listed, steps);
                 } else {
                     let waiting = WaitingKey { key: change.key.clone(), previous: change.previous.clone() };
-                    index.bytes += waiting.size_bytes();
+                    index.bytes += waiting.memory_bytes();
                     index.waiting.push_back(waiting);
                 }
             }
@@ -389,7 +389,7 @@ impl Indexes {
             while *steps > 0
                 && let Some(waiting) = index.waiting.pop_front()
             {
-                index.bytes -= waiting.size_bytes();
+                index.bytes -= waiting.memory_bytes();
                 // The previous value may have been overwritten while it waited, before it was ever indexed.
                 let was_listed = false;
                 index.update(records, &waiting.key, waiting.previous.as_ref(), was_listed, steps);

@@ -174,7 +174,7 @@ impl LockQueue {
     /// The size of the waiting requests that change a collection.
     fn edit_bytes(&self) -> usize {
         let actions = self.waiting.iter().map(|request| &request.action);
-        actions.filter(|action| action.edit().is_some()).map(Action::size_bytes).sum()
+        actions.filter(|action| action.edit().is_some()).map(Action::wire_bytes).sum()
     }
 
     fn proposed_locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {

@@ -72,7 +72,7 @@ impl Partition {
                 break;
             }
             let info = self.key_info(ctx, key, &state);
-            bytes += ring::to_u64(info.size_bytes());
+            bytes += ring::to_u64(info.wire_bytes());
             page.keys.push(info);
         }
         page

@@ -19,7 +19,7 @@ impl Partition {
         } else if self.pending.locks.renew(ctx.now, caller).is_some() {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
-        let size_bytes = usize::try_from(probe.size_bytes).unwrap_or(usize::MAX);
+        let wire_bytes = usize::try_from(probe.size_bytes).unwrap_or(usize::MAX);
         // If the write was applied, its session has cached the result. A large result is left to a real
         // retry.
         let cached =
@@ -30,7 +30,7 @@ impl Partition {
             // to apply.
             None if !self.log.is_serving() => AttemptResult::Rejected(Rejection::Busy),
             // The write would be refused, so sending its payload would be wasted.
-            None if self.is_overloaded(ctx, size_bytes, 0) => AttemptResult::Rejected(Rejection::Overloaded),
+            None if self.is_overloaded(ctx, wire_bytes, 0) => AttemptResult::Rejected(Rejection::Overloaded),
             None => AttemptResult::Rejected(Rejection::NotReceived),
         };
         caller.respond(ctx, result);

@@ -101,7 +101,7 @@ impl Partition {
             // event loop. Their total cost is therefore bounded, by the same limit as that of the log's
             // undecided entries.
             let pending_write_bytes = 0;
-            let cost_bytes = txn.size_bytes()
+            let cost_bytes = txn.wire_bytes()
                 + self.records.collections().get(&collection).txn_work_bytes(txn, pending_write_bytes);
             if self.pending.read_cost_bytes >= ctx.config.undecided_bytes_max {
                 caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
@@ -203,7 +203,7 @@ impl Partition {
             )),
         };
         // These queries have no budget in bytes, so their size is checked afterwards. They may fill only
-        // three quarters of a message, because `size_bytes` counts 8 bytes for a lease ID, whose encoding can
+        // three quarters of a message, because `wire_bytes` counts 8 bytes for a lease ID, whose encoding can
         // take 10.
         let has_no_budget = matches!(
             query,
@@ -216,7 +216,7 @@ impl Partition {
         );
         let result =
             data.map(|data| QueryResult { revision: collection.revision(), data }).and_then(|result| {
-                if has_no_budget && result.size_bytes() > bytes_max / 4 * 3 {
+                if has_no_budget && result.wire_bytes() > bytes_max / 4 * 3 {
                     Err(StoreError::TooLarge)
                 } else {
                     Ok(result)

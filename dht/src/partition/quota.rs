@@ -97,7 +97,7 @@ impl Partition {
         let is_own = |action: &&Action| action.edit().is_some_and(|(collection, _)| collection == name);
         self.undecided_actions()
             .filter(is_own)
-            .map(|action| action.size_bytes() + action.amplification_bytes())
+            .map(|action| action.wire_bytes() + action.amplification_bytes())
             .sum()
     }
 

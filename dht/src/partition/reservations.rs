@@ -122,7 +122,7 @@ pub(super) struct Reservations {
 }
 
 /// The memory of one reservation of this key.
-fn size_bytes(key: &Key) -> usize {
+fn memory_bytes(key: &Key) -> usize {
     RESERVATION_BYTES + key.as_bytes().len()
 }
 
@@ -283,7 +283,7 @@ impl Reservations {
         queue.by_age.insert(turn.started_us, reservation);
         self.prefixes.insert(key);
         self.len += 1;
-        self.bytes += size_bytes(key);
+        self.bytes += memory_bytes(key);
         true
     }
 
@@ -329,7 +329,7 @@ impl Reservations {
             remove(queue);
             let removed = before - queue.by_age.len();
             self.len -= removed;
-            self.bytes -= removed * size_bytes(key);
+            self.bytes -= removed * memory_bytes(key);
             if queue.by_age.is_empty() {
                 self.prefixes.remove(key);
             }
@@ -343,7 +343,7 @@ impl Reservations {
 /// collection, and is answered with a log position.
 pub(crate) fn further_reservation_bytes(op: &PartitionOp) -> usize {
     let PartitionOp::Point(read) = op else { return 0 };
-    read.reservation.iter().flat_map(|reservation| &reservation.keys).skip(1).map(size_bytes).sum()
+    read.reservation.iter().flat_map(|reservation| &reservation.keys).skip(1).map(memory_bytes).sum()
 }
 
 impl Partition {

@@ -14,7 +14,7 @@ impl AttemptCaller {
     /// complete.
     pub(super) fn respond_applied(self, ctx: &mut Context, answer: &CommandResult) {
         let is_local = self.node.id == ctx.me.id;
-        let fits = is_local || answer.size_bytes() <= ctx.config.payload_bytes_max();
+        let fits = is_local || answer.wire_bytes() <= ctx.config.payload_bytes_max();
         let answer = if fits { answer.clone() } else { answer.truncated() };
         self.respond(ctx, AttemptResult::Applied(answer));
     }

@@ -50,14 +50,14 @@ pub(super) struct UndecidedWork {
 }
 
 impl UndecidedWork {
-    pub(super) fn on_proposed(&mut self, index: Index, size_bytes: usize, work_bytes: usize) {
+    pub(super) fn on_proposed(&mut self, index: Index, wire_bytes: usize, work_bytes: usize) {
         if work_bytes > 0 {
             self.entries.push_back(EntryBytes { index, bytes: work_bytes });
             self.work_bytes += work_bytes;
         }
-        if size_bytes >= TRACKED_BYTES_MIN {
-            while self.largest.pop_back_if(|entry| entry.bytes <= size_bytes).is_some() {}
-            self.largest.push_back(EntryBytes { index, bytes: size_bytes });
+        if wire_bytes >= TRACKED_BYTES_MIN {
+            while self.largest.pop_back_if(|entry| entry.bytes <= wire_bytes).is_some() {}
+            self.largest.push_back(EntryBytes { index, bytes: wire_bytes });
         }
     }
 
@@ -88,7 +88,7 @@ impl Partition {
     }
 
     /// Whether a write of this size and work has to wait until more is decided.
-    pub(crate) fn is_overloaded(&self, ctx: &Context, size_bytes: usize, work_bytes: usize) -> bool {
+    pub(crate) fn is_overloaded(&self, ctx: &Context, wire_bytes: usize, work_bytes: usize) -> bool {
         let limit = ctx.config.undecided_bytes_max;
         // A new leader serves once its first entry is decided. From then on, all undecided entries are its
         // own proposals.
@@ -96,14 +96,14 @@ impl Partition {
             self.proposed_bytes
         } else {
             // These include the entries of earlier leaders.
-            self.log.undecided().map(|(_, entry)| entry.size_bytes()).sum()
+            self.log.undecided().map(|(_, entry)| entry.wire_bytes()).sum()
         };
         // Small writes may exceed the limit by a quarter, and the limit on work delays only writes that have
         // any (invariant 2).
-        let size_limit = if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 };
+        let size_limit = if ctx.config.is_large(wire_bytes) { limit } else { limit + limit / 4 };
         undecided_bytes >= size_limit
             || (work_bytes > 0 && self.undecided.work_bytes >= limit)
-            || self.write_credit_bytes.is_some_and(|credit| size_bytes > credit)
+            || self.write_credit_bytes.is_some_and(|credit| wire_bytes > credit)
     }
 
     /// Whether writes are throttled, and this one would add more to the transfer than the credit that is
@@ -120,7 +120,7 @@ impl Partition {
         let bytes = if let Command::Execute { action, .. } = command {
             self.records.snapshot_growth_bytes(action)
         } else {
-            command.size_bytes()
+            command.wire_bytes()
         };
         *credit = credit.saturating_sub(bytes);
     }

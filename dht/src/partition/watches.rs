@@ -157,7 +157,7 @@ impl Partition {
         let collection = self.records.collections().get(&watch.collection);
         let is_complete = collection.read_events(&mut watch.revision, watch.include_previous, steps);
         let up_to = watch.revision.read.revision;
-        let bytes = watch.revision.size_bytes;
+        let bytes = watch.revision.wire_bytes;
         // The size is checked after every slice, so that the rest of an oversized revision is not read in
         // vain.
         let must_omit_previous = watch.include_previous && bytes > with_previous_bytes_max(&ctx.config);
@@ -289,11 +289,11 @@ fn changes(
 /// gets the earlier revisions, or `Compacted` if there are none.
 fn fit_into_message(config: &Config, revisions: &mut Vec<RevisionEvents>) -> Result<(), StoreError> {
     if let Some(last) = revisions.last_mut()
-        && last.size_bytes() > with_previous_bytes_max(config)
+        && last.wire_bytes() > with_previous_bytes_max(config)
     {
         last.events.iter_mut().for_each(|event| event.previous = None);
     }
-    if let Some(oversized) = revisions.pop_if(|revision| revision.size_bytes() > revision_bytes_max(config))
+    if let Some(oversized) = revisions.pop_if(|revision| revision.wire_bytes() > revision_bytes_max(config))
         && revisions.is_empty()
     {
         return Err(StoreError::Compacted(oversized.revision + 1));

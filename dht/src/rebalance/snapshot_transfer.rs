@@ -168,7 +168,7 @@ impl SnapshotTransfers {
         if self.incoming.get(&partition).is_none_or(|t| t.id != transfer || t.from != from) {
             self.begin_transfer(ctx, replicas, from, (partition, transfer));
         }
-        let bytes = chunk.size_bytes();
+        let bytes = chunk.wire_bytes();
         let fits = self.make_room(ctx, replicas, partition, bytes);
         if !fits {
             return refuse(ctx, from, (partition, transfer));
@@ -272,7 +272,7 @@ impl SnapshotTransfers {
         };
         // Chunks would pile up in memory while the disk is behind. The sender's probe finds this one missing
         // later.
-        if ctx.is_disk_stalled() || ctx.is_batch_full(chunk.size_bytes()) {
+        if ctx.is_disk_stalled() || ctx.is_batch_full(chunk.wire_bytes()) {
             return false;
         }
         if chunk.number != chunks {

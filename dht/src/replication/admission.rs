@@ -51,19 +51,19 @@ fn work_bytes_max<'a>(replica: &'a Partition, new: impl Iterator<Item = &'a Entr
 /// The size and work of a write, or of a transaction that only reads. Other operations count as free.
 #[derive(Clone, Copy)]
 struct Cost {
-    size_bytes: usize,
+    wire_bytes: usize,
     work_bytes: usize,
 }
 
 impl Cost {
     fn of(replica: &Partition, op: &PartitionOp) -> Cost {
         if let PartitionOp::Execute(_, action) = op {
-            Cost { size_bytes: action.size_bytes(), work_bytes: replica.expected_work_bytes(action) }
+            Cost { wire_bytes: action.wire_bytes(), work_bytes: replica.expected_work_bytes(action) }
         } else if let PartitionOp::Query(name, Query::Txn(txn)) = op {
             let work_bytes = replica.records.collections().get(name).txn_work_bytes(txn, 0);
-            Cost { size_bytes: txn.size_bytes(), work_bytes }
+            Cost { wire_bytes: txn.wire_bytes(), work_bytes }
         } else {
-            Cost { size_bytes: 0, work_bytes: 0 }
+            Cost { wire_bytes: 0, work_bytes: 0 }
         }
     }
 }
@@ -79,13 +79,13 @@ fn is_overloaded(
     op: &PartitionOp,
     cost: Cost,
 ) -> bool {
-    let Cost { size_bytes, work_bytes } = cost;
+    let Cost { wire_bytes, work_bytes } = cost;
     if let PartitionOp::Execute(_, action) = op {
-        replica.is_overloaded(ctx, size_bytes, work_bytes)
-            || sharing.is_overloaded(&ctx.config, replica, size_bytes)
+        replica.is_overloaded(ctx, wire_bytes, work_bytes)
+            || sharing.is_overloaded(&ctx.config, replica, wire_bytes)
             || replica.lacks_write_credit(action)
             || replica.awaits_deletions(ctx, action, work_bytes)
-            || ctx.is_batch_full(size_bytes)
+            || ctx.is_batch_full(wire_bytes)
     } else {
         matches!(op, PartitionOp::Query(name, _) if replica.scan_awaits_deletions(ctx, name, work_bytes))
     }
@@ -218,7 +218,7 @@ impl Replicas {
             return reject_as_overload(ctx, caller);
         }
         if matches!(op, PartitionOp::Execute(..))
-            && Replicas::needs_own_log(ctx, replica, cost.size_bytes, cost.work_bytes)
+            && Replicas::needs_own_log(ctx, replica, cost.wire_bytes, cost.work_bytes)
         {
             return self.release_for(ctx, id, caller, op);
         }
@@ -249,7 +249,7 @@ impl Replicas {
         input: Input,
         cost: Cost,
     ) {
-        let is_queued = self.backlog.push(&ctx.config, id, input, cost.size_bytes, cost.work_bytes);
+        let is_queued = self.backlog.push(&ctx.config, id, input, cost.wire_bytes, cost.work_bytes);
         if !is_queued {
             reject_as_overload(ctx, caller);
         }
@@ -282,8 +282,8 @@ impl Replicas {
         message: PaxosMessage<Command>,
     ) {
         if let Some(work_bytes) = self.work_to_defer(ctx, id, entries(&message.body)) {
-            let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
-            self.backlog.push(&ctx.config, id, Input::Log(from, message), size_bytes, work_bytes);
+            let wire_bytes = entries(&message.body).map(Entry::wire_bytes).sum();
+            self.backlog.push(&ctx.config, id, Input::Log(from, message), wire_bytes, work_bytes);
         } else {
             self.admit_log(ctx, from, id, message);
         }
@@ -316,17 +316,17 @@ impl Replicas {
         }
         if matches!(body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. }) {
             // Entries stay in memory until they are written.
-            let size_bytes = entries(body).map(Entry::size_bytes).sum();
+            let wire_bytes = entries(body).map(Entry::wire_bytes).sum();
             // A node whose disk has stalled accepts no entries, unless the disk is merely slow and the
             // partition needs its vote.
             let is_sidelined = match self.all.get(id) {
                 Some(replica) => ctx.is_sidelined(&replica.log),
                 None => ctx.is_disk_stalled(),
             };
-            if is_sidelined || (size_bytes > 0 && ctx.is_batch_full(size_bytes)) {
+            if is_sidelined || (wire_bytes > 0 && ctx.is_batch_full(wire_bytes)) {
                 return false;
             }
-            ctx.count_for_batch(size_bytes);
+            ctx.count_for_batch(wire_bytes);
         }
         true
     }
@@ -335,8 +335,8 @@ impl Replicas {
     /// repeated, so it is handled at once if the backlog is full.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         if let Some(work_bytes) = self.work_to_defer(ctx, id, core::iter::empty()) {
-            let size_bytes = 0;
-            let is_queued = self.backlog.push(&ctx.config, id, Input::Synced(point), size_bytes, work_bytes);
+            let wire_bytes = 0;
+            let is_queued = self.backlog.push(&ctx.config, id, Input::Synced(point), wire_bytes, work_bytes);
             if is_queued {
                 return;
             }

@@ -48,7 +48,7 @@ pub(super) enum Input {
 #[derive(Debug)]
 struct Waiting {
     input: Input,
-    size_bytes: usize,
+    memory_bytes: usize,
     work_bytes: usize,
 }
 
@@ -138,19 +138,19 @@ impl Backlog {
         config: &Config,
         id: PartitionId,
         input: Input,
-        size_bytes: usize,
+        wire_bytes: usize,
         work_bytes: usize,
     ) -> bool {
         if self.bytes >= config.undecided_bytes_max {
             return false;
         }
-        let size_bytes = size_bytes + size_of::<Waiting>();
+        let memory_bytes = wire_bytes + size_of::<Waiting>();
         let queue = self.queues.entry(id).or_default();
         if queue.is_empty() {
             self.turns.push_back(id);
         }
-        queue.push_back(Waiting { input, size_bytes, work_bytes });
-        self.bytes += size_bytes;
+        queue.push_back(Waiting { input, memory_bytes, work_bytes });
+        self.bytes += memory_bytes;
         true
     }
 
@@ -168,7 +168,7 @@ impl Backlog {
         } else {
             self.turns.push_back(id);
         }
-        self.bytes -= waiting.size_bytes;
+        self.bytes -= waiting.memory_bytes;
         Some((id, waiting.input))
     }
 

@@ -80,16 +80,16 @@ pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) 
     // check goes on. Before the check, that is the range's first key, which the transaction contains too.
     // During the check, it can be any key, but only one comparison is in progress. Afterwards it names none,
     // unless a key violates the comparison (`is_too_large`).
-    let first_keys_bytes = txn.size_bytes();
+    let first_keys_bytes = txn.wire_bytes();
     let notes_bytes = first_keys_bytes + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
-    name.as_bytes().len() + txn.size_bytes() + notes_bytes <= ctx.config.payload_bytes_max()
+    name.as_bytes().len() + txn.wire_bytes() + notes_bytes <= ctx.config.payload_bytes_max()
 }
 
 /// Whether the notes have made an attempt too large for a message. `is_long` reserves no room for the keys
 /// that violate a comparison, but it takes hundreds of those, of the greatest length, to exceed the limit.
 pub(super) fn is_too_large(ctx: &Context, op: &mut PartitionOp) -> bool {
     txn_of(op)
-        .is_some_and(|(name, txn)| name.as_bytes().len() + txn.size_bytes() > ctx.config.payload_bytes_max())
+        .is_some_and(|(name, txn)| name.as_bytes().len() + txn.wire_bytes() > ctx.config.payload_bytes_max())
 }
 
 /// Whether a new attempt may wait in the backlog. The first in a partition always may. A further one may not
@@ -101,13 +101,13 @@ pub(super) fn may_wait(
     caller: AttemptCaller,
     op: &mut PartitionOp,
 ) -> bool {
-    let size_bytes = txn_of(op).map_or(0, |(_, txn)| txn.size_bytes());
+    let wire_bytes = txn_of(op).map_or(0, |(_, txn)| txn.wire_bytes());
     let count = backlog.comparisons(id).count();
     if count == 0 {
         return true;
     }
     count < WAITING_MAX
-        && backlog.bytes() + size_bytes <= ctx.config.undecided_bytes_max / 2
+        && backlog.bytes() + wire_bytes <= ctx.config.undecided_bytes_max / 2
         && !backlog.comparisons(id).any(|(other, ..)| other.is_same_operation(caller))
 }
 

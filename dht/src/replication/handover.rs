@@ -107,8 +107,8 @@ impl Replicas {
             && let Some(handover) = self.handovers.all.get_mut(&id)
             && let PartitionOp::Execute(_, action) = &op
         {
-            handover.large_bytes += action.size_bytes();
-            self.handovers.large_bytes += action.size_bytes();
+            handover.large_bytes += action.wire_bytes();
+            self.handovers.large_bytes += action.wire_bytes();
             self.hold_for_handover(id, caller, op);
         } else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
@@ -147,7 +147,7 @@ impl Replicas {
                     | PartitionOp::OpenNamedSession(_)
                     | PartitionOp::FinishTx(..)
                     | PartitionOp::FinishPlaced(..)
-            ) || matches!(op, PartitionOp::Execute(_, action) if action.size_bytes() <= SMALL_BYTES_MAX)
+            ) || matches!(op, PartitionOp::Execute(_, action) if action.wire_bytes() <= SMALL_BYTES_MAX)
         };
         self.handovers.all.contains_key(&id)
             && self.handovers.held_count < HELD_MAX

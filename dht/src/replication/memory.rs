@@ -265,24 +265,24 @@ impl Replicas {
         let replica = self.all.get(id).filter(|replica| replica.log.is_leader())?;
         // A write takes its own size, what its JSON patches may copy (the amplification), and the size of the
         // values that it updates, which stay in the history beside their new versions.
-        let size_bytes =
-            action.size_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
+        let memory_bytes =
+            action.wire_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
         // A sidelined leader proposes nothing, because its disk is stalled.
         if ctx.is_sidelined(&replica.log) {
             return Some(Rejection::Busy);
         } else if let Some(rejection) = replica.check_quota(seq, action) {
             return Some(rejection);
         }
-        let smaller_members_fit = self.smaller_members.admit(ctx, &self.all, replica, size_bytes);
-        let room = self.room_for_write(ctx, replica, action, size_bytes, smaller_members_fit);
+        let smaller_members_fit = self.smaller_members.admit(ctx, &self.all, replica, memory_bytes);
+        let room = self.room_for_write(ctx, replica, action, memory_bytes, smaller_members_fit);
         if room == WriteRoom::Fits || action.is_allowed_when_full() {
             // It fits, or is accepted regardless, like a deletion. The health room is measured as a
             // collection's growth beyond its size after the last such write, so this records that size.
-            self.all.get_mut(id)?.renew_health_room(action, size_bytes);
+            self.all.get_mut(id)?.renew_health_room(action, memory_bytes);
             return None;
         }
         if room == WriteRoom::Full {
-            return rejection_when_full(ctx, self.all.get_mut(id)?, action, size_bytes);
+            return rejection_when_full(ctx, self.all.get_mut(id)?, action, memory_bytes);
         }
         // The remaining obstacles are temporary, so the write is retried, unless it helps to free memory
         // itself.
@@ -300,21 +300,21 @@ impl Replicas {
     }
 
     /// Whether this leader and the other members have the memory and disk space for a write that takes
-    /// `size_bytes`.
+    /// `memory_bytes`.
     #[inline]
     fn room_for_write(
         &self,
         ctx: &Context,
         replica: &Partition,
         action: &Action,
-        size_bytes: usize,
+        memory_bytes: usize,
         smaller_members_fit: Fit,
     ) -> WriteRoom {
         let headroom_bytes = self.headroom_bytes(ctx);
         let is_full = smaller_members_fit == Fit::Full
             || lacks_disk_space(ctx, replica)
             || has_full_member(ctx, replica)
-            || size_bytes + self.health_room_bytes >= headroom_bytes;
+            || memory_bytes + self.health_room_bytes >= headroom_bytes;
         let saves_disk_reserve = should_save_disk_reserve(ctx, replica);
         // A write waits if it may overfill a smaller member, unless it is a *release*, which frees as much as
         // it adds. A write that adds data also waits while this process exceeds its memory limit
@@ -325,8 +325,8 @@ impl Replicas {
         // too. That demand is capped at half of the headroom that the write leaves, so that freeing history
         // can meet it. An event may thus delay its write, but never has it refused.
         let event_bytes =
-            replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(size_bytes) / 2);
-        let needed_bytes = size_bytes + event_bytes;
+            replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(memory_bytes) / 2);
+        let needed_bytes = memory_bytes + event_bytes;
         let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
         if is_full {
             WriteRoom::Full
@@ -396,7 +396,7 @@ fn rejection_when_full(
     ctx: &Context,
     replica: &mut Partition,
     action: &Action,
-    size_bytes: usize,
+    memory_bytes: usize,
 ) -> Option<Rejection> {
     // A transaction can write *plain* keys, which are outside any collection, along with its edit of a
     // collection. No exemption covers those keys.
@@ -413,7 +413,7 @@ fn rejection_when_full(
     if replica.is_release(action) {
         return None;
     }
-    replica.check_health_room(action, size_bytes)
+    replica.check_health_room(action, memory_bytes)
 }
 
 /// Whether this leader's disk is full, and another member would lead better. Writes then wait, because the
@@ -466,5 +466,5 @@ fn frees_tombstones(replica: &Partition, action: &Action) -> bool {
             .records
             .collections()
             .get(collection)
-            .has_pinned_tombstones(action.size_bytes() * OVERHEAD_FACTOR)
+            .has_pinned_tombstones(action.wire_bytes() * OVERHEAD_FACTOR)
 }

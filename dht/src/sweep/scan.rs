@@ -54,7 +54,7 @@ impl Asker {
     /// Sends a reply or, if the link has no room for it, asks the gateway to repeat its request.
     pub(crate) fn send(&self, ctx: &mut Context, mut reply: ScanReply) {
         let Asker { gateway, request, dialect } = self;
-        if ctx.is_link_full(gateway.id) && ctx.is_link_overloaded(gateway.id, reply.size_bytes()) {
+        if ctx.is_link_full(gateway.id) && ctx.is_link_overloaded(gateway.id, reply.wire_bytes()) {
             reply = ScanReply { is_unfinished: true, ..ScanReply::default() };
         }
         let reply = ScanReply { sweep: request.sweep, part: request.part, ..reply };

@@ -32,7 +32,7 @@ pub(super) fn interval(ctx: &Context) -> Duration {
 pub(super) fn is_transfer(operation: &GatewayOp) -> bool {
     let result_bytes =
         if let GatewayOp::TxRead { value_bytes_max, .. } = operation { *value_bytes_max } else { 0 };
-    operation.size_bytes().max(result_bytes) >= TRANSFER_BYTES_MIN
+    operation.wire_bytes().max(result_bytes) >= TRANSFER_BYTES_MIN
 }
 
 /// The progress of one transaction.

@@ -83,7 +83,7 @@ impl Examination {
         // the others. Only the range that all listings cover is compared.
         let end = listings.iter().filter_map(|listing| listing.next.as_ref()).chain(&slice.until).min();
         for item in differences(&listings, end.map(|end| &**end)) {
-            self.items_bytes += item.size_bytes();
+            self.items_bytes += item.wire_bytes();
             if self.items_bytes > ITEMS_BYTES_MAX {
                 self.give_up();
                 return true;

@@ -68,7 +68,7 @@ impl HashRequests {
     /// Adds the next slice of a comparison. Returns false instead if the requests would become too large.
     fn try_add(&mut self, ctx: &Context, p: &Partition, comparison: &Comparison) -> bool {
         let slice = StateSlice { partition: p.id, index: p.log.last(), from: comparison.cursor.clone() };
-        let request_bytes = self.request_bytes + slice.size_bytes();
+        let request_bytes = self.request_bytes + slice.wire_bytes();
         if request_bytes > REQUEST_BYTES_MAX && !self.partitions.is_empty() {
             return false;
         }

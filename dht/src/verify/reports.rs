@@ -25,13 +25,13 @@ impl Reports {
             kept.partition != report.partition || (kept.has_discarded() && *kept != report)
         });
         self.0.push_back((now, report));
-        let mut bytes: usize = self.0.iter().map(|(_, kept)| kept.size_bytes()).sum();
+        let mut bytes: usize = self.0.iter().map(|(_, kept)| kept.wire_bytes()).sum();
         while bytes > KEPT_BYTES_MAX {
             // A repair's report is the only evidence left of the discarded replica. So the oldest dispute is
             // dropped first, not counting the new report, and the oldest repair only if there is none.
             let older = self.0.len() - 1;
             let first = self.0.iter().take(older).position(|(_, kept)| !kept.has_discarded()).unwrap_or(0);
-            bytes -= self.0.remove(first).map_or(bytes, |(_, dropped)| dropped.size_bytes());
+            bytes -= self.0.remove(first).map_or(bytes, |(_, dropped)| dropped.wire_bytes());
         }
     }
 
@@ -63,7 +63,7 @@ mod tests {
         let mut reports = Reports::default();
         reports.add(Time(0), report(0, true));
         (0..100).for_each(|partition| reports.add(Time(1), report(partition, false)));
-        assert!(reports.iter().map(|(_, kept)| kept.size_bytes()).sum::<usize>() <= KEPT_BYTES_MAX);
+        assert!(reports.iter().map(|(_, kept)| kept.wire_bytes()).sum::<usize>() <= KEPT_BYTES_MAX);
         assert_eq!(reports.0.front(), Some(&(Time(0), report(0, true))));
         assert_eq!(reports.0.back(), Some(&(Time(1), report(99, false))));
     }

@@ -251,8 +251,8 @@ impl<C: Payload> Replica<C> {
                     break;
                 };
                 // The partitions that share a link with a backlog take turns, one message each.
-                if room.is_some_and(|room| after > first || next.entry.size_bytes() > room.entry_bytes_max) {
-                    out.deferred.push((f.node.id, next.entry.size_bytes()));
+                if room.is_some_and(|room| after > first || next.entry.wire_bytes() > room.entry_bytes_max) {
+                    out.deferred.push((f.node.id, next.entry.wire_bytes()));
                     break;
                 }
                 let mut entries = Entries::new();

@@ -65,11 +65,11 @@ impl<C: Payload> Replica<C> {
         let report = |a: &AcceptedEntry<C>| (a.ballot, Arc::clone(&a.entry));
         let entries: Vec<_> = self.log.batch_from(first, batch_bytes).map(report).collect();
         if entries.len() < self.log.iter_from(first).len() {
-            out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
+            out.events.push(ReplicaEvent::ElectionProgress(wire_bytes(&entries)));
             return self.send(to, PaxosBody::PartialPromise { ballot, chosen, after, entries }, out);
         }
-        if size_bytes(&entries) > out.limits.batch_bytes / 2 {
-            out.events.push(ReplicaEvent::ElectionProgress(size_bytes(&entries)));
+        if wire_bytes(&entries) > out.limits.batch_bytes / 2 {
+            out.events.push(ReplicaEvent::ElectionProgress(wire_bytes(&entries)));
         }
         self.send(to, PaxosBody::Promise { ballot, chosen, after, entries }, out);
     }
@@ -107,7 +107,7 @@ impl<C: Payload> Replica<C> {
                 (part.after..part.chosen).zip(&part.entries).map(|(_, (_, entry))| Arc::clone(entry));
             self.learn_decided(part.after, decided, out);
         }
-        let part_bytes = size_bytes(&part.entries);
+        let part_bytes = wire_bytes(&part.entries);
         let Some(parts) = self.join_parts(from, ballot, part, out) else { return };
         self.send(from, PaxosBody::Prepare { ballot, chosen: parts.end().max(self.chosen) }, out);
         out.events.push(ReplicaEvent::ElectionProgress(part_bytes));
@@ -144,6 +144,6 @@ impl<C: Payload> Replica<C> {
     }
 }
 
-fn size_bytes<C: Payload>(entries: &[(Ballot, Arc<Entry<C>>)]) -> usize {
-    entries.iter().map(|(_, entry)| entry.size_bytes()).sum()
+fn wire_bytes<C: Payload>(entries: &[(Ballot, Arc<Entry<C>>)]) -> usize {
+    entries.iter().map(|(_, entry)| entry.wire_bytes()).sum()
 }

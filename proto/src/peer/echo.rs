@@ -40,7 +40,7 @@ impl ForwardedWrite {
         else {
             return None;
         };
-        if action.size_bytes() < WRITE_BYTES_MIN {
+        if action.wire_bytes() < WRITE_BYTES_MIN {
             return None;
         }
         let (operation, partition, seq) = (*operation, *partition, *seq);

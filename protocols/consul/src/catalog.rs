@@ -30,10 +30,10 @@ impl<I: Iterator<Item: Serialize> + Clone> Serialize for List<I> {
 }
 
 /// The approximate size of the part of the catalog from which a response is rendered.
-pub(crate) fn size_bytes(selection: &Selection, view: &View) -> usize {
+pub(crate) fn response_bytes(selection: &Selection, view: &View) -> usize {
     match facet(&selection.scope) {
-        Some(facet) => view.instances_with(Some(&facet)).iter().map(|i| i.size_bytes()).sum(),
-        None => view.size_bytes(selection.service()),
+        Some(facet) => view.instances_with(Some(&facet)).iter().map(|i| i.response_bytes()).sum(),
+        None => view.response_bytes(selection.service()),
     }
 }
 

@@ -227,9 +227,9 @@ impl Sender<'_> {
 
     fn records(&self, registry: &Registry, datacenter: &str) -> Option<HostRecords> {
         let services = || registry.services.of_node(&self.agent.name);
-        let sizes = services().map(|(_, service)| service.size_bytes);
+        let sizes = services().map(|(_, service)| service.memory_bytes);
         let bytes: usize =
-            sizes.chain(self.registered_checks(registry).map(|check| check.stored.size_bytes)).sum();
+            sizes.chain(self.registered_checks(registry).map(|check| check.stored.memory_bytes)).sum();
         if bytes > RECORDS_BYTES_MAX {
             return None;
         }

@@ -196,7 +196,7 @@ async fn answer_from_catalog(
     let (view, index) = read::read(api, &shared.catalog_floor, caller, &selection, params).await?;
     let selection = &selection.with_registered_spelling(&view);
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
-    read::await_turn(api, catalog::size_bytes(selection, &view)).await?;
+    read::await_turn(api, catalog::response_bytes(selection, &view)).await?;
     let mut response =
         catalog::render(selection, &view, &api.info().settings.discovery.datacenter, &filter, params).await?;
     response::add_query_headers(&mut response, index, view.age, params.catalog_consistency());

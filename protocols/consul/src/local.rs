@@ -31,7 +31,7 @@ pub(crate) async fn answer(
     authorize_any_read(caller)?;
     let registry = api.catalog().sync_registry().await?;
     if !matches!(route, LocalRoute::Service(_) | LocalRoute::HealthById(_)) {
-        await_turn(api, registry.services.of_node(agent).map(|(_, service)| service.size_bytes).sum())
+        await_turn(api, registry.services.of_node(agent).map(|(_, service)| service.memory_bytes).sum())
             .await?;
     }
     render(&registry, &api.info().settings.discovery.datacenter, caller, agent, route, params).await

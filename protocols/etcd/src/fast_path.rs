@@ -254,7 +254,7 @@ fn send_edit_after<T: Message + 'static>(
     responder: Responder,
 ) {
     responder.answer_after(edit, move |edited, responder| {
-        responder.build_and_send(true, edited.as_ref().map_or(0, EditResult::size_bytes), move || {
+        responder.build_and_send(true, edited.as_ref().map_or(0, EditResult::wire_bytes), move || {
             edited.and_then(|edited| respond(Some(identity.header(edited.revision)), edited))
         });
     });
@@ -280,7 +280,7 @@ fn is_one_large_value(items: &[CollectionItem]) -> bool {
 fn conversion_cost(items: &[CollectionItem]) -> (bool, usize) {
     let weight = |item: &CollectionItem| {
         let is_plain = item.value.as_ref().is_none_or(|v| matches!(v.type_name(), "string" | "bytes"));
-        item.size_bytes() * if is_plain { 1 } else { STRUCTURED_COST_FACTOR }
+        item.wire_bytes() * if is_plain { 1 } else { STRUCTURED_COST_FACTOR }
     };
-    (offload::is_large(items.iter().map(weight).sum()), items.iter().map(CollectionItem::size_bytes).sum())
+    (offload::is_large(items.iter().map(weight).sum()), items.iter().map(CollectionItem::wire_bytes).sum())
 }

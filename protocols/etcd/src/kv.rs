@@ -95,7 +95,7 @@ impl Etcd {
     async fn change<T>(&self, change: Result<PreparedEdit<T>, Status>) -> RpcResult<T> {
         let PreparedEdit { edit, respond: answer } = change?;
         let edited = self.edit(edit).await?;
-        self.hold_response(edited.size_bytes())?;
+        self.hold_response(edited.wire_bytes())?;
         let header = self.header(edited.revision).await?;
         answer(header, edited).map(Response::new)
     }
@@ -109,7 +109,7 @@ impl Kv for Etcd {
         let range = request::range(r.get_ref())?;
         let collections = self.collections().clone().with_staleness(staleness(r.get_ref()));
         let ranged = collections.range(&self.collection, &range).await.map_err(to_status)?;
-        self.hold_response(ranged.items.iter().map(CollectionItem::size_bytes).sum())?;
+        self.hold_response(ranged.items.iter().map(CollectionItem::wire_bytes).sum())?;
         if !r.get_ref().serializable {
             self.leadership.heard(ranged.revision);
         }

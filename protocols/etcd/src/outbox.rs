@@ -38,7 +38,7 @@ struct QueuedResponse {
 }
 
 impl QueuedResponse {
-    fn size_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         size_of::<QueuedResponse>() + self.head.cancel_reason.len() + self.events.len()
     }
 }
@@ -76,7 +76,7 @@ impl OutboxState {
         while frame.len() < FRAME_BYTES
             && let Some(message) = self.messages.pop_front()
         {
-            self.bytes -= message.size_bytes();
+            self.bytes -= message.memory_bytes();
             let QueuedResponse { head, events } = message;
             put_prefix(&mut frame, head.encoded_len() + events.len());
             // `BytesMut` grows as needed.
@@ -114,7 +114,7 @@ impl Outbox {
         if state.is_closed {
             return;
         }
-        state.bytes += message.size_bytes();
+        state.bytes += message.memory_bytes();
         state.messages.push_back(message);
         if state.messages.len() > PREPAID_MESSAGES {
             let bytes = state.messages.capacity() * size_of::<QueuedResponse>();

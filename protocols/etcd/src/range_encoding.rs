@@ -52,14 +52,14 @@ fn encode(
     let tail =
         RangeResponse { more: ranged.has_more, count: to_i64(ranged.count), ..RangeResponse::default() };
     let kvs: Vec<_> = ranged.items.iter().map(BorrowedKeyValue::new).collect();
-    let kvs_bytes: usize = kvs.iter().map(|kv| field_bytes(to_u64(kv.size_bytes), kv.size_bytes)).sum();
+    let kvs_bytes: usize = kvs.iter().map(|kv| field_bytes(to_u64(kv.wire_bytes), kv.wire_bytes)).sum();
     let message_bytes = head.encoded_len() + kvs_bytes + tail.encoded_len();
     let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + message_bytes - omitted_bytes);
     put_prefix(&mut buffer, message_bytes);
     head.encode_raw(&mut buffer);
     for kv in &kvs {
         encode_key(KVS_FIELD, WireType::LengthDelimited, &mut buffer);
-        encode_varint(to_u64(kv.size_bytes), &mut buffer);
+        encode_varint(to_u64(kv.wire_bytes), &mut buffer);
         for (number, (varint, content)) in (1..).zip(kv.fields()).filter(|(_, (varint, _))| *varint != 0) {
             let wire_type = if content.is_empty() { WireType::Varint } else { WireType::LengthDelimited };
             encode_key(number, wire_type, &mut buffer);
@@ -83,7 +83,7 @@ fn field_bytes(varint: u64, content_bytes: usize) -> usize {
 struct BorrowedKeyValue<'a> {
     item: &'a CollectionItem,
     value: Cow<'a, [u8]>,
-    size_bytes: usize,
+    wire_bytes: usize,
 }
 
 impl<'a> BorrowedKeyValue<'a> {
@@ -92,10 +92,10 @@ impl<'a> BorrowedKeyValue<'a> {
             "string" | "bytes" => value.as_bytes()[1..].into(),
             _ => to_text(value).into_bytes().into(),
         });
-        let kv = BorrowedKeyValue { item, value, size_bytes: 0 };
+        let kv = BorrowedKeyValue { item, value, wire_bytes: 0 };
         let present = kv.fields().into_iter().filter(|(varint, _)| *varint != 0);
-        let size_bytes = present.map(|(varint, content)| field_bytes(varint, content.len())).sum();
-        BorrowedKeyValue { size_bytes, ..kv }
+        let wire_bytes = present.map(|(varint, content)| field_bytes(varint, content.len())).sum();
+        BorrowedKeyValue { wire_bytes, ..kv }
     }
 
     /// The fields of `mvccpb.KeyValue` in order, each as a varint and the bytes after it. One whose varint is

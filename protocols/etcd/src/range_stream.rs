@@ -41,7 +41,7 @@ impl Chunks {
             self.revision.get_or_insert(page.revision);
             self.counted += page.count;
             if !page.items.is_empty() {
-                grant.resize(page.items.iter().map(CollectionItem::size_bytes).sum()).map_err(over_budget)?;
+                grant.resize(page.items.iter().map(CollectionItem::wire_bytes).sum()).map_err(over_budget)?;
                 kvs = page.items.iter().map(responses::key_value).collect();
             }
         }

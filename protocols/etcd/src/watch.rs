@@ -115,7 +115,7 @@ impl Watcher {
     fn send_revisions<'a>(&self, revisions: impl Iterator<Item = &'a RevisionEvents>) -> Result<(), Status> {
         let (mut events, mut bytes, mut last) = (Vec::new(), 0, 0);
         for revision in revisions {
-            let more = revision.size_bytes();
+            let more = revision.wire_bytes();
             if bytes + more > MESSAGE_BYTES_MAX {
                 self.send_events(last, &events)?;
                 (events, bytes) = (Vec::new(), 0);
@@ -142,7 +142,7 @@ impl Watcher {
 
 impl WatchListener for Watcher {
     fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
-        if self.check_permission().is_err() || revision.size_bytes() > MESSAGE_BYTES_MAX {
+        if self.check_permission().is_err() || revision.wire_bytes() > MESSAGE_BYTES_MAX {
             // The stream's task reports the permission error, or fragments the revision.
             return false;
         }
@@ -529,7 +529,7 @@ fn fragments<'a, 'e>(mut events: &'a [&'e KeyEvent]) -> Vec<&'a [&'e KeyEvent]> 
     while !events.is_empty() {
         let mut bytes = 0;
         let fits = |e: &&&KeyEvent| {
-            bytes += e.size_bytes();
+            bytes += e.wire_bytes();
             bytes <= MESSAGE_BYTES_MAX
         };
         let (part, rest) = events.split_at(events.iter().take_while(fits).count().max(1));

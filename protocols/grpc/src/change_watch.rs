@@ -130,7 +130,7 @@ impl GrpcApi {
             let bytes = batch
                 .events
                 .iter()
-                .map(|delivered| size_of::<v1::ChangeEvent>() + delivered.event.size_bytes())
+                .map(|delivered| size_of::<v1::ChangeEvent>() + delivered.event.wire_bytes())
                 .sum();
             let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
             let tree_bytes = |(batch, _): &Patched| {

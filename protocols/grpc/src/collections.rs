@@ -97,7 +97,7 @@ impl GrpcApi {
         }
         let summaries = self.collections().summarize_leases(name, &r.summaries_of).await;
         let summaries = summaries.map_err(|t| collection_error(name, t))?;
-        self.hold_response(summaries.iter().map(LeaseSummary::size_bytes).sum())?;
+        self.hold_response(summaries.iter().map(LeaseSummary::wire_bytes).sum())?;
         let leases = summaries.into_iter().map(|LeaseSummary { id, key_count, view }| v1::Lease {
             key_count: Some(key_count),
             ..lease_to_wire(id, Some(view))
@@ -126,7 +126,7 @@ impl Service for GrpcApi {
             }
         };
         let (listed, stale) = read.map_err(|t| collection_error(&name, t))?;
-        self.hold_response(listed.items.iter().map(CollectionItem::size_bytes).sum())?;
+        self.hold_response(listed.items.iter().map(CollectionItem::wire_bytes).sum())?;
         Ok(Response::new(v1::RangeResponse {
             items: listed.items.iter().map(|item| item_to_wire(item, self.value_form())).collect(),
             count: listed.count,
@@ -147,7 +147,7 @@ impl Service for GrpcApi {
         let found = self.collections().describe_item(&name, Key::new(key.as_bytes()), projection).await;
         let found = found.map_err(|t| collection_error(&name, t))?;
         let (item, ttl_milliseconds) = found.ok_or_else(|| ApiError::from(not_found(&key, 0)))?;
-        self.hold_response(item.size_bytes())?;
+        self.hold_response(item.wire_bytes())?;
         Ok(Response::new(v1::DescribeItemResponse {
             item: Some(item_to_wire(&item, self.value_form())),
             ttl_milliseconds,
@@ -175,7 +175,7 @@ impl Service for GrpcApi {
         let edited = self.collections().edit(&name, edit).await;
         let EditResult { revision, txn } = edited.map_err(|t| edit_error(&name, &updates, t))?;
         let done = txn.ok_or_else(|| collection_error(&name, CollectionError::UnexpectedReply))?;
-        self.hold_response(done.size_bytes())?;
+        self.hold_response(done.wire_bytes())?;
         Ok(Response::new(edited_to_wire(&done, revision, self.value_form())))
     }
 
@@ -231,7 +231,7 @@ impl Service for GrpcApi {
         let id = LeaseId(r.lease);
         let query = if id == LeaseId::NONE { Query::Leases } else { Query::Lease(id) };
         let result = self.collections().query(&name, query).await.map_err(|t| collection_error(&name, t))?;
-        self.hold_response(result.size_bytes())?;
+        self.hold_response(result.wire_bytes())?;
         let leases = match result.data {
             QueryData::Leases(all) => all.into_iter().map(|id| lease_to_wire(id, None)).collect(),
             QueryData::Lease(Some(view)) => vec![lease_to_wire(id, Some(view))],
@@ -272,7 +272,7 @@ impl Service for GrpcApi {
         let ring = self.current_ring();
         let span = span_from_wire(r.span).map_err(malformed)?;
         self.account().charge_to_collection(&name);
-        let waiter = self.account().reserve_waiter(span.size_bytes()).map_err(ApiError::from)?;
+        let waiter = self.account().reserve_waiter(span.wire_bytes()).map_err(ApiError::from)?;
         let filter = r.filter.map(|filter| self.compile_filter(Some(&name), filter)).transpose()?;
         let watch = self.collections().watch(&name, span, from, r.shows_before || filter.is_some()).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
@@ -405,7 +405,7 @@ impl GrpcApi {
                     sent_at = Instant::now();
                 }
                 let Ok(place) = responses.reserve().await else { return gone() };
-                let bytes = revision.size_bytes();
+                let bytes = revision.wire_bytes();
                 let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
                 if number == count {
                     // Otherwise the largest value would need its memory twice.

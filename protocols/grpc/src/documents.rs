@@ -131,7 +131,7 @@ impl Documents for GrpcApi {
         let r = r.into_inner();
         let (page, is_more) =
             self.0.revisions(&collection_key(&r.collection)?, &r.prefix, r.before, count(r.limit)).await?;
-        self.hold_response(page.size_bytes())?;
+        self.hold_response(page.wire_bytes())?;
         let summary = |ChangeSummary { revision, puts, deletes, keys }| {
             let keys = keys.iter().map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect();
             v1::RevisionSummary { revision, puts, deletes, keys }
@@ -193,7 +193,7 @@ impl Documents for GrpcApi {
         let events = || found.events.iter().map(|(event, _)| event);
         let tree_bytes: usize = events().filter_map(|event| event.value.as_ref()).map(wire_tree_bytes).sum();
         self.account().hold(Class::Responses, tree_bytes).map_err(ApiError::from)?;
-        self.hold_response(events().map(Event::size_bytes).sum())?;
+        self.hold_response(events().map(Event::memory_bytes).sum())?;
         offload::charge(tree_bytes).await;
         let change = |(event, age_milliseconds): &(Event, u64)| v1::PlainChange {
             event: Some(event_to_wire(partition, event, self.value_form())),
@@ -216,7 +216,7 @@ impl GrpcApi {
     ) -> Result<(), ApiError> {
         let bytes = value_trees::items_tree_bytes(items.clone());
         self.account().hold(Class::Responses, bytes)?;
-        self.hold_response(items.map(CollectionItem::size_bytes).sum())?;
+        self.hold_response(items.map(CollectionItem::wire_bytes).sum())?;
         offload::charge(bytes).await;
         Ok(())
     }

@@ -99,7 +99,7 @@ impl GrpcApi {
         }
         let tree_bytes = view.items.iter().flat_map(|(_, record)| &record.value).map(wire_tree_bytes).sum();
         self.account().hold(Class::Responses, tree_bytes)?;
-        self.hold_response(view.size_bytes + size_of::<v1::RangeItem>() * view.items.len())?;
+        self.hold_response(view.data_bytes + size_of::<v1::RangeItem>() * view.items.len())?;
         offload::charge(tree_bytes).await;
         let items = view.items.iter().map(|(key, record)| v1::RangeItem {
             key: String::from_utf8_lossy(key.as_bytes()).into_owned(),

@@ -93,7 +93,7 @@ pub(crate) fn value_bytes(done: &TxResponse) -> usize {
     read_bytes.min(VALUES_BYTES_MAX)
         + writes.map(|value| value.as_bytes().len()).sum::<usize>()
         + done.log.range_bytes()
-        + done.edit_result().map_or(0, EditResult::size_bytes)
+        + done.edit_result().map_or(0, EditResult::wire_bytes)
 }
 
 pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<ExecuteResponse, ApiError> {

@@ -100,17 +100,17 @@ fn sum_values(reply: &Reply, bytes: fn(&Value) -> usize) -> usize {
         Reply::Stale { read, .. } => sum_values(read, bytes),
         Reply::Transacted(done) => {
             let plain_bytes: usize = done.results.iter().map(|result| sum_values(result, bytes)).sum();
-            plain_bytes + done.edit_result().map_or(0, EditResult::size_bytes)
+            plain_bytes + done.edit_result().map_or(0, EditResult::wire_bytes)
         }
         Reply::Scanned { keys: held, .. } => held.iter().map(|h| bytes(&h.value)).sum(),
         Reply::Keys(page) => page.keys.iter().flat_map(|k| &k.value).map(bytes).sum(),
-        Reply::History(answer) => answer.size_bytes(),
+        Reply::History(answer) => answer.wire_bytes(),
         Reply::Found(page) => {
             page.iter().flat_map(|page| &page.found).flat_map(|f| &f.item.value).map(bytes).sum()
         }
         Reply::Swept(swept) => swept.page.found.iter().flat_map(|f| &f.item.value).map(bytes).sum(),
-        Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
-        Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
+        Reply::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::wire_bytes),
+        Reply::Queried(queried) => queried.as_ref().as_ref().map_or(0, QueryResult::wire_bytes),
         Reply::Differences(kept) => {
             let states = kept.iter().flat_map(|kept| &kept.report.items).flat_map(|item| &item.states);
             states.flatten().flat_map(|state| &state.value).map(bytes).sum()

@@ -91,7 +91,7 @@ impl Api {
             .map_err(|error| syntax_error("expression", &source.expression, &error))?;
         let _memory = self
             .account()
-            .reserve(Class::Requests, TREE_FACTOR * source.size_bytes() + filter.pattern_bytes())?;
+            .reserve(Class::Requests, TREE_FACTOR * source.wire_bytes() + filter.pattern_bytes())?;
         let skips_consul_records = collection.is_some_and(|name| self.is_consul_collection(name));
         Ok(DocumentFilter(Arc::new(Compiled { source, filter, skips_consul_records, _memory })))
     }

@@ -43,7 +43,7 @@ pub struct RangeView {
     /// Whether the listing has ended at a limit.
     pub has_more: bool,
     /// The size of the keys and values.
-    pub size_bytes: usize,
+    pub data_bytes: usize,
 }
 
 /// A key of the range that the transaction has written.
@@ -70,7 +70,7 @@ pub(crate) struct RangeRead {
 
 impl RangeView {
     fn add(&mut self, key: Key, record: Record) {
-        self.size_bytes +=
+        self.data_bytes +=
             key.as_bytes().len() + record.value.as_ref().map_or(0, |value| value.as_bytes().len());
         self.items.push((key, record));
     }
@@ -198,7 +198,7 @@ impl Api {
                 }
                 let end = scan.bound_after(&key);
                 read.view.add(key, record);
-                if read.view.items.len() >= limit || read.view.size_bytes >= PAGE_BYTES_MAX {
+                if read.view.items.len() >= limit || read.view.data_bytes >= PAGE_BYTES_MAX {
                     // The result does not depend on the later keys.
                     page.end_at(&end);
                     (read.passed, read.view.has_more) = (page.span, true);

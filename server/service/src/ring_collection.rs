@@ -82,7 +82,7 @@ impl RingRecords {
         self.records.range(Key::new(prefix)..).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
     }
 
-    fn size_bytes(&self, key: &Key) -> usize {
+    fn data_bytes(&self, key: &Key) -> usize {
         self.records.get(key).map_or(0, |record| key.as_bytes().len() + record.bytes().len())
     }
 
@@ -121,7 +121,7 @@ impl Contents for RingRecords {
     fn update<'a>(&mut self, revision: u64, items: impl IntoIterator<Item = &'a CollectionItem>) {
         self.revision = revision;
         for CollectionItem { key, value, create_revision, mod_revision, .. } in items {
-            self.bytes -= self.size_bytes(key);
+            self.bytes -= self.data_bytes(key);
             match value.clone() {
                 Some(value) => self.records.insert_mut(
                     key.clone(),
@@ -129,7 +129,7 @@ impl Contents for RingRecords {
                 ),
                 None => _ = self.records.remove_mut(key),
             }
-            self.bytes += self.size_bytes(key);
+            self.bytes += self.data_bytes(key);
         }
     }
 }
@@ -216,7 +216,7 @@ impl RingCollection {
     ) -> Result<Option<u64>, ApiError> {
         let size = |w: &RecordWrite| w.bytes.as_ref().map_or(0, |bytes| w.key.as_bytes().len() + bytes.len());
         let added: usize = writes.iter().map(size).sum();
-        let freed: usize = writes.iter().map(|w| read.size_bytes(&w.key)).sum();
+        let freed: usize = writes.iter().map(|w| read.data_bytes(&w.key)).sum();
         if added > freed && read.bytes + added - freed > BYTES_MAX {
             return Err(Diagnostic::new(
                 errors::QUOTA_EXCEEDED,

@@ -81,7 +81,7 @@ fn size_estimate(records: &[WalRecord], entry_bytes_max: usize) -> usize {
         else {
             return 0;
         };
-        update.entries.iter().map(|(_, e)| e.size_bytes().min(entry_bytes_max) + ENTRY_OVERHEAD_BYTES).sum()
+        update.entries.iter().map(|(_, e)| e.wire_bytes().min(entry_bytes_max) + ENTRY_OVERHEAD_BYTES).sum()
     };
     records.iter().map(|record| entries_bytes(record) + ENTRY_OVERHEAD_BYTES).sum()
 }
@@ -115,7 +115,7 @@ pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Sectio
                 }
                 WalRecord::Chunk { partition, stream, chunk } => {
                     let mut data = Section::default();
-                    data.put(chunk, to_usize(chunks_bytes) + chunk.size_bytes() <= BUFFERED_CHUNK_BYTES_MAX);
+                    data.put(chunk, to_usize(chunks_bytes) + chunk.wire_bytes() <= BUFFERED_CHUNK_BYTES_MAX);
                     let (bytes, checksum) = data.measure();
                     chunks_bytes += bytes;
                     chunks.push(data);

@@ -43,11 +43,11 @@ pub enum CompareOperand {
 
 impl CompareOperand {
     /// Bytes of its values.
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(super) fn value_bytes(&self) -> usize {
         match self {
             CompareOperand::Value(value) => value.as_bytes().len(),
             CompareOperand::Text { text, typed } => text.as_bytes().len() + typed.as_bytes().len(),
-            CompareOperand::Note(note) => note.size_bytes(),
+            CompareOperand::Note(note) => note.value_bytes(),
             CompareOperand::Version(_)
             | CompareOperand::CreateRevision(_)
             | CompareOperand::ModRevision(_)

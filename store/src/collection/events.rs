@@ -30,7 +30,7 @@ pub struct LargeRevision {
     /// The revision, with its first events.
     pub read: RevisionEvents,
     /// Their size on the wire.
-    pub size_bytes: usize,
+    pub wire_bytes: usize,
 }
 
 /// The place of an event in its revision, which is the same at every replica: its sub-revision and its key.
@@ -62,7 +62,7 @@ impl Collection {
         for change in self.changes.iter_from(&first).take_while(|change| change.revision == revision) {
             let include_previous = false;
             let item = self.event(change, include_previous)?.current;
-            bytes += item.size_bytes();
+            bytes += item.wire_bytes();
             // A part has at least one key, however large, so that the reader advances.
             if items.len() == EVENTS_MAX || (bytes > bytes_max && !items.is_empty()) {
                 return Some((items, Some((change.sub_revision, change.key.clone()))));
@@ -102,7 +102,7 @@ impl Collection {
                 events.extend(self.event(change, include_previous));
             }
             let complete = RevisionEvents { revision, events };
-            bytes += complete.size_bytes();
+            bytes += complete.wire_bytes();
             revisions.push(complete);
         }
         Ok(revisions)
@@ -153,7 +153,7 @@ impl Collection {
         Some(LargeRevision {
             next: first.clone(),
             read: RevisionEvents { revision: first.revision, events: Vec::new() },
-            size_bytes: 0,
+            wire_bytes: 0,
         })
     }
 
@@ -182,7 +182,7 @@ impl Collection {
             }
             *steps -= 1;
             if let Some(event) = self.event(change, include_previous) {
-                large.size_bytes += event.size_bytes();
+                large.wire_bytes += event.wire_bytes();
                 events.push(event);
             }
         }

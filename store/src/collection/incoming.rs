@@ -55,9 +55,9 @@ impl IncomingCollection {
         let mut removed_bytes = 0;
         if let Some(history) = collection.histories.get(key) {
             for version in history.since(since) {
-                collection.versions_bytes = collection.versions_bytes.saturating_sub(version.size_bytes());
+                collection.versions_bytes = collection.versions_bytes.saturating_sub(version.memory_bytes());
                 collection.changes.remove(&change_of(key, version));
-                removed_bytes += version.size_bytes();
+                removed_bytes += version.memory_bytes();
             }
         }
         collection.histories.truncate(key, since);
@@ -72,7 +72,7 @@ impl IncomingCollection {
             if last.is_some_and(|last| last.mod_revision >= version.mod_revision) {
                 collection.violation.get_or_insert(OUT_OF_ORDER);
             }
-            collection.versions_bytes += version.borrowed().size_bytes();
+            collection.versions_bytes += version.borrowed().memory_bytes();
             let leaves_something_to_purge = last.is_some() || version.value.is_none();
             if leaves_something_to_purge || is_event_readable {
                 collection.changes.insert(change_of(key, version.borrowed()));

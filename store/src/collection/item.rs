@@ -35,7 +35,7 @@ impl LeaseId {
     }
 }
 
-/// The fixed part of `CollectionItem::size_bytes`.
+/// The fixed part of `CollectionItem::wire_bytes`.
 pub(super) const ITEM_BYTES: usize = 40;
 
 /// A key at some revision, like etcd's `KeyValue`.
@@ -58,7 +58,7 @@ pub struct CollectionItem {
 impl CollectionItem {
     /// Approximate size on the wire. The limits of logged transactions are defined by it, so it never
     /// changes.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         ITEM_BYTES + self.key.as_bytes().len() + self.value.as_ref().map_or(0, |v| v.as_bytes().len())
     }
 }
@@ -81,8 +81,8 @@ impl KeyEvent {
     }
 
     /// Approximate size on the wire.
-    pub fn size_bytes(&self) -> usize {
-        self.current.size_bytes() + self.previous.as_ref().map_or(0, CollectionItem::size_bytes)
+    pub fn wire_bytes(&self) -> usize {
+        self.current.wire_bytes() + self.previous.as_ref().map_or(0, CollectionItem::wire_bytes)
     }
 }
 
@@ -97,8 +97,8 @@ pub struct RevisionEvents {
 
 impl RevisionEvents {
     /// Approximate size on the wire.
-    pub fn size_bytes(&self) -> usize {
-        self.events.iter().map(KeyEvent::size_bytes).sum()
+    pub fn wire_bytes(&self) -> usize {
+        self.events.iter().map(KeyEvent::wire_bytes).sum()
     }
 }
 
@@ -204,7 +204,7 @@ impl KeyRange {
     }
 
     /// Bytes of its bounds.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let until = if let RangeEnd::Before(end) = &self.until { end.as_bytes().len() } else { 0 };
         self.from.as_bytes().len() + until
     }

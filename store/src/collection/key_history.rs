@@ -107,7 +107,7 @@ impl<'a> VersionRef<'a> {
         }
     }
 
-    /// The [`CollectionItem::size_bytes`] of this version of `key`.
+    /// The [`CollectionItem::wire_bytes`] of this version of `key`.
     #[inline]
     pub(super) fn item_bytes(self, key: &Key) -> usize {
         ITEM_BYTES + key.as_bytes().len() + self.value.map_or(0, |v| v.as_bytes().len())
@@ -118,7 +118,7 @@ impl<'a> VersionRef<'a> {
     }
 
     /// The memory that is accounted for this version, without its key.
-    pub(super) fn size_bytes(self) -> usize {
+    pub(super) fn memory_bytes(self) -> usize {
         VERSION_BYTES + self.value.map_or(0, |v| v.as_bytes().len())
     }
 }
@@ -133,7 +133,7 @@ pub(super) struct KeyTotals {
 impl KeyTotals {
     #[inline]
     pub(super) fn of(key: &Key, version: VersionRef<'_>) -> KeyTotals {
-        KeyTotals { keys: 1, bytes: key.as_bytes().len() + version.size_bytes() }
+        KeyTotals { keys: 1, bytes: key.as_bytes().len() + version.memory_bytes() }
     }
 
     #[inline]
@@ -491,7 +491,7 @@ impl Histories {
             return 0;
         }
         let Some(history) = self.get(key) else { return 0 };
-        let freed = history.since(0).take(count).map(VersionRef::size_bytes).sum();
+        let freed = history.since(0).take(count).map(VersionRef::memory_bytes).sum();
         self.map.retain_versions(key, count..history.len());
         freed
     }

@@ -64,7 +64,7 @@ impl Collection {
             if let Some(history) = self.histories.get(&change.key)
                 && let Some((_, Some(replaced))) = history.at(change.revision)
             {
-                freed += replaced.size_bytes();
+                freed += replaced.memory_bytes();
             }
         }
         None
@@ -115,7 +115,7 @@ impl Collection {
             if last.value.is_some() {
                 continue;
             }
-            sum += KEY_BYTES + CHANGE_BYTES + key.as_bytes().len() + last.size_bytes();
+            sum += KEY_BYTES + CHANGE_BYTES + key.as_bytes().len() + last.memory_bytes();
             if sum >= bytes {
                 return true;
             }

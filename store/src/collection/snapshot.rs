@@ -26,9 +26,9 @@ pub struct KeyHistoryChunk {
 
 impl KeyHistoryChunk {
     /// An upper bound of its encoded size.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         const LENGTHS_AND_REVISION_BYTES: usize = 24;
-        let versions: usize = self.versions.iter().map(|version| version.borrowed().size_bytes()).sum();
+        let versions: usize = self.versions.iter().map(|version| version.borrowed().memory_bytes()).sum();
         LENGTHS_AND_REVISION_BYTES + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
     }
 }
@@ -84,7 +84,7 @@ impl Collection {
             if bytes >= bytes_max && !chunk.versions.is_empty() {
                 return (chunk, Some(version.mod_revision));
             }
-            bytes += version.size_bytes();
+            bytes += version.memory_bytes();
             chunk.versions.push(version.owned());
         }
         (chunk, None)
@@ -118,5 +118,5 @@ impl Collection {
 }
 
 fn wire_bytes(key: &Key, history: KeyHistory<'_>, since: Index) -> usize {
-    key.as_bytes().len() + history.since(since).map(VersionRef::size_bytes).sum::<usize>()
+    key.as_bytes().len() + history.since(since).map(VersionRef::memory_bytes).sum::<usize>()
 }

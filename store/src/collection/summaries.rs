@@ -34,7 +34,7 @@ pub struct ChangeSummary {
 
 impl ChangeSummary {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         24 + self.keys.iter().map(|key| 2 + key.as_bytes().len()).sum::<usize>()
     }
 }
@@ -63,8 +63,8 @@ impl SummaryPage {
     }
 
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.summaries.iter().map(ChangeSummary::size_bytes).sum()
+    pub fn wire_bytes(&self) -> usize {
+        self.summaries.iter().map(ChangeSummary::wire_bytes).sum()
     }
 }
 
@@ -92,7 +92,7 @@ impl Collection {
                     deletes,
                     keys: vec![change.key.clone()],
                 };
-                (steps, bytes) = (steps + LOOKUP_STEPS, bytes + to_u64(summary.size_bytes()));
+                (steps, bytes) = (steps + LOOKUP_STEPS, bytes + to_u64(summary.wire_bytes()));
                 page.add(summary);
             }
         }

@@ -132,17 +132,17 @@ impl Txn {
     }
 
     /// An upper bound of its encoded comparisons and operations.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         // The numbers bound the tags, lengths and numeric fields of each part.
         let value_bytes = |value: &Value| value.as_bytes().len();
         let compares =
-            self.compares.iter().map(|compare| 24 + compare.span.size_bytes() + compare.target.size_bytes());
+            self.compares.iter().map(|compare| 24 + compare.span.wire_bytes() + compare.target.value_bytes());
         let ops = self.success.iter().chain(&self.failure).map(|op| match op {
-            Op::Range(range) => 80 + range.span.size_bytes(),
+            Op::Range(range) => 80 + range.span.wire_bytes(),
             Op::Put(put) => 24 + put.key.as_bytes().len() + put.value.as_ref().map_or(0, value_bytes),
-            Op::Delete { span, .. } => 16 + span.size_bytes(),
-            Op::Txn(nested) => 16 + nested.size_bytes(),
-            Op::Update(update) => 48 + update.key.as_bytes().len() + update.change.size_bytes(),
+            Op::Delete { span, .. } => 16 + span.wire_bytes(),
+            Op::Txn(nested) => 16 + nested.wire_bytes(),
+            Op::Update(update) => 48 + update.key.as_bytes().len() + update.change.value_bytes(),
         });
         compares.chain(ops).sum()
     }
@@ -270,7 +270,7 @@ impl TxnResult {
     }
 
     /// An upper bound of the encoded size of its results.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         self.bytes_with(Overhead { per_result: 32, per_item: 8 })
     }
 
@@ -283,7 +283,7 @@ impl TxnResult {
     fn bytes_with(&self, overhead: Overhead) -> usize {
         let Overhead { per_result, per_item } = overhead;
         let items_bytes =
-            |items: &[CollectionItem]| items.iter().map(|item| per_item + item.size_bytes()).sum();
+            |items: &[CollectionItem]| items.iter().map(|item| per_item + item.wire_bytes()).sum();
         let result_bytes = |result: &TxnOpResult| match result {
             TxnOpResult::Range(range) => items_bytes(&range.items),
             TxnOpResult::Put { previous } => items_bytes(previous.as_slice()),

@@ -48,7 +48,7 @@ impl Update {
             Patch::Merge(value) => value.shape().depth,
             Patch::Operations(list) => list.items().map_or(0, Iterator::count),
         };
-        let document_bytes_max = current_bytes + self.change.size_bytes() + patch.amplification_bytes();
+        let document_bytes_max = current_bytes + self.change.value_bytes() + patch.amplification_bytes();
         document_bytes_max.saturating_mul(passes.max(1))
     }
 }

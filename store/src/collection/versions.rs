@@ -50,7 +50,7 @@ impl Collection {
                 break;
             }
             let item = version.item(key);
-            bytes += ring::to_u64(item.size_bytes());
+            bytes += ring::to_u64(item.wire_bytes());
             page.versions.push(item);
             before = version.mod_revision;
         }

@@ -39,7 +39,7 @@ const PUT_BYTES_MIN: usize = 24;
 impl Compare {
     /// The work of comparing one key.
     pub(super) fn key_work_bytes(&self) -> usize {
-        COMPARE_BYTES + self.target.size_bytes() / COMPARED_PER_BYTE
+        COMPARE_BYTES + self.target.value_bytes() / COMPARED_PER_BYTE
     }
 }
 

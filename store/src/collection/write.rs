@@ -146,7 +146,7 @@ impl Collection {
             }
             observer.on_key_written(key, revision, live);
             self.changes.insert(ChangedKey { revision, sub_revision: version.place(), key: key.clone() });
-            self.versions_bytes += version.borrowed().size_bytes();
+            self.versions_bytes += version.borrowed().memory_bytes();
             if last.is_none() {
                 self.versions_bytes += KEY_BYTES + key.as_bytes().len();
             }

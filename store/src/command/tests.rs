@@ -217,12 +217,12 @@ proptest! {
     #[test]
     fn the_size_of_a_command_is_a_close_upper_bound_of_its_encoding(command in command()) {
         let encoded = postcard::to_vec(&command).unwrap().len();
-        prop_assert!((encoded..=HEADER_BYTES + FACTOR_MAX * encoded).contains(&command.size_bytes()));
+        prop_assert!((encoded..=HEADER_BYTES + FACTOR_MAX * encoded).contains(&command.wire_bytes()));
     }
 
     #[test]
     #[ignore = "slow, but in the gate"]
     fn the_size_of_a_result_is_an_upper_bound_of_all_but_its_header(result in result()) {
-        prop_assert!(postcard::to_vec(&result).unwrap().len() <= 32 + result.size_bytes());
+        prop_assert!(postcard::to_vec(&result).unwrap().len() <= 32 + result.wire_bytes());
     }
 }

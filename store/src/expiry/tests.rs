@@ -74,7 +74,7 @@ fn a_mass_expiry_takes_rounds_of_bounded_size() {
     let mut timers = start(0, &log);
     while timers.is_due(at(1000), &log.records) {
         let round = timers.expiries(at(1000), &log.records, ROUND_BYTES);
-        assert!(round.iter().map(Command::size_bytes).sum::<usize>() < ROUND_BYTES + 1200);
+        assert!(round.iter().map(Command::wire_bytes).sum::<usize>() < ROUND_BYTES + 1200);
         apply(&mut log, round);
     }
     assert_eq!((log.records.len(), log.records.collections().lease_count()), (0, 0));
@@ -152,7 +152,7 @@ fn the_checkpoint_of_very_many_keys_is_small() {
     }
     for (bytes_max, expected_max) in [(ROUND_BYTES, 10_000), (1000, 1100)] {
         let commands = timers.checkpoints(at(2_000_000_000), &log.records, true, bytes_max);
-        assert!(matches!(&commands[..], [one] if one.size_bytes() < expected_max));
+        assert!(matches!(&commands[..], [one] if one.wire_bytes() < expected_max));
     }
 }
 

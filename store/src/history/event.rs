@@ -37,7 +37,7 @@ pub struct Event {
 impl Event {
     /// Its approximate memory, which is also an upper bound of its encoded size.
     #[inline]
-    pub fn size_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let value_bytes = self.value.as_ref().map_or(0, |v| v.as_bytes().len());
         let placed_bytes = self.placed.as_deref().map_or(0, PlacedEntry::bytes_per_event);
         EVENT_BYTES + self.key.as_bytes().len() + value_bytes + placed_bytes
@@ -59,13 +59,13 @@ pub struct PlacedEntry {
 
 impl PlacedEntry {
     /// Its approximate memory, which is also an upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        PLACED_BYTES + self.places.size_bytes()
+    pub fn memory_bytes(&self) -> usize {
+        PLACED_BYTES + self.places.wire_bytes()
     }
 
     /// What each of its events counts for it.
     pub fn bytes_per_event(&self) -> usize {
-        self.size_bytes().div_ceil(usize::try_from(self.events.max(1)).unwrap_or(1))
+        self.memory_bytes().div_ceil(usize::try_from(self.events.max(1)).unwrap_or(1))
     }
 }
 
@@ -82,7 +82,7 @@ impl PlacedEntries {
             return 0;
         }
         self.0.push((index, Arc::clone(placed)));
-        placed.size_bytes()
+        placed.memory_bytes()
     }
 
     /// That of the entry at this index.
@@ -97,8 +97,8 @@ impl PlacedEntries {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.0.iter().map(|(_, placed)| placed.size_bytes()).sum()
+    pub fn wire_bytes(&self) -> usize {
+        self.0.iter().map(|(_, placed)| placed.memory_bytes()).sum()
     }
 }
 

@@ -106,7 +106,7 @@ impl Queue {
         self.len() == 0
     }
 
-    /// The sum of [`Event::size_bytes`].
+    /// The sum of [`Event::memory_bytes`].
     pub fn bytes(&self) -> usize {
         self.spared.bytes() + self.events.bytes()
     }

@@ -61,7 +61,7 @@ impl Rule {
     }
 
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         FIELDS_BYTES + self.prefix.as_bytes().len()
     }
 }

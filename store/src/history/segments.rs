@@ -67,13 +67,13 @@ impl Events {
         }
         let Some(last) = self.segments.back_mut() else { return };
         if last.events.len() == last.events.capacity() {
-            // It grows by a quarter. Doubling would leave more unused capacity than `Event::size_bytes`
+            // It grows by a quarter. Doubling would leave more unused capacity than `Event::memory_bytes`
             // allows for.
             let growth = 1 + last.events.len() / 4;
             let room = SEGMENT_EVENTS - last.events.len();
             last.events.reserve_exact(growth.min(room));
         }
-        let bytes = event.size_bytes();
+        let bytes = event.memory_bytes();
         last.events.push_back(event);
         last.bytes += bytes;
         self.len += 1;
@@ -137,7 +137,7 @@ impl Events {
                 continue;
             }
             for event in &segment.events {
-                left = left.saturating_sub(event.size_bytes());
+                left = left.saturating_sub(event.memory_bytes());
                 if left == 0 {
                     return Some(event);
                 }
@@ -164,7 +164,7 @@ impl Events {
         let (segment, place) = self.locate(number);
         let whole = self.segments.iter().skip(segment).map(|segment| segment.bytes);
         let skipped = self.segments.get(segment).into_iter().flat_map(|s| s.events.iter().take(place));
-        whole.sum::<usize>() - skipped.map(Event::size_bytes).sum::<usize>()
+        whole.sum::<usize>() - skipped.map(Event::memory_bytes).sum::<usize>()
     }
 
     /// Discards the events before this number. If that is beyond the end, the next event has this number.
@@ -178,7 +178,7 @@ impl Events {
         garbage.add_pieces(discarded_len, discarded.into_iter().map(|segment| segment.events.len()));
         // The segment of that number is now the first, and loses only its start.
         if let Some(first) = self.segments.front_mut() {
-            let freed: usize = first.events.drain(..place).map(|event| event.size_bytes()).sum();
+            let freed: usize = first.events.drain(..place).map(|event| event.memory_bytes()).sum();
             first.bytes -= freed;
             self.len -= place;
             self.bytes -= freed;

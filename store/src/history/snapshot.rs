@@ -41,15 +41,15 @@ struct QueueOutline {
 }
 
 impl QueueOutline {
-    fn size_bytes(&self) -> usize {
+    fn wire_bytes(&self) -> usize {
         let gap_bytes: usize = self.gaps.iter().map(|gap| GAP_BYTES + gap.key.as_bytes().len()).sum();
-        QUEUE_BYTES + self.rule.size_bytes() + gap_bytes
+        QUEUE_BYTES + self.rule.wire_bytes() + gap_bytes
     }
 }
 
 impl Outline {
-    pub(crate) fn size_bytes(&self) -> usize {
-        self.queues.iter().map(QueueOutline::size_bytes).sum()
+    pub(crate) fn wire_bytes(&self) -> usize {
+        self.queues.iter().map(QueueOutline::wire_bytes).sum()
     }
 }
 
@@ -64,8 +64,8 @@ pub(crate) struct EventRun {
 }
 
 impl EventRun {
-    pub(crate) fn size_bytes(&self) -> usize {
-        self.events.iter().map(Event::size_bytes).sum()
+    pub(crate) fn wire_bytes(&self) -> usize {
+        self.events.iter().map(Event::memory_bytes).sum()
     }
 
     /// Gives the events back what their encoding lacks.
@@ -151,7 +151,7 @@ impl History {
                     break;
                 }
                 let placed_bytes = placed.note(event.index, event.placed.as_ref());
-                *bytes_left = bytes_left.saturating_sub(event.size_bytes() + placed_bytes);
+                *bytes_left = bytes_left.saturating_sub(event.memory_bytes() + placed_bytes);
                 events.push(event.clone());
             }
             let next = from.saturating_add(ring::to_u64(events.len()));

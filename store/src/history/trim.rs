@@ -55,7 +55,7 @@ pub struct Trim {
 
 impl Trim {
     /// An upper bound of its encoded keys.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         self.hot_keys.iter().map(|key| KEY_LENGTH_BYTES + key.as_bytes().len()).sum()
     }
 }

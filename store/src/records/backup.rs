@@ -87,7 +87,7 @@ impl Pin {
         // position.
         let key_bytes = if let BackupPosition::Key(key) = &position { key.heap_bytes() } else { 0 };
         self.saved.entry(position).or_insert_with(|| {
-            self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::size_bytes);
+            self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::wire_bytes);
             entry
         });
     }
@@ -325,7 +325,7 @@ impl Records {
             } else {
                 return Some(BackupPage { entries, next: None });
             };
-            bytes += entry.as_ref().map_or(ABSENT_KEY_BYTES, BackupEntry::size_bytes);
+            bytes += entry.as_ref().map_or(ABSENT_KEY_BYTES, BackupEntry::wire_bytes);
             entries.extend(entry);
             if bytes >= bytes_max {
                 return Some(BackupPage { entries, next: Some(position) });

@@ -159,7 +159,7 @@ fn find_places<P: LedPartition>(
             Place { partition, role, index: led.last() + 1 }
         })
         .collect();
-    if recorded * places.size_bytes() > JOINT_BYTES_MAX { Err(Obstacle::Decline) } else { Ok(Some(places)) }
+    if recorded * places.wire_bytes() > JOINT_BYTES_MAX { Err(Obstacle::Decline) } else { Ok(Some(places)) }
 }
 
 /// Whether the partitions and their keys are in strictly ascending order, and the leader can compute every

@@ -284,7 +284,7 @@ impl Records {
 }
 
 fn exclusive_bytes(key: &Key, lock: &Lock) -> usize {
-    LOCK_BYTES + key.as_bytes().len() + lock.intent.size_bytes()
+    LOCK_BYTES + key.as_bytes().len() + lock.intent.value_bytes()
 }
 
 /// A shared lock is in two trees, whose nodes are mostly empty.

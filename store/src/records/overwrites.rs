@@ -19,7 +19,7 @@ fn written_bytes(change: &Change) -> usize {
     {
         return new.as_bytes().len();
     }
-    change.size_bytes()
+    change.value_bytes()
 }
 
 impl Records {
@@ -31,11 +31,11 @@ impl Records {
         if let Action::Change { key, change, .. } = action {
             fits(key, written_bytes(change))
         } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
-            keys.iter().all(|(key, _, intent)| fits(key, intent.size_bytes()))
+            keys.iter().all(|(key, _, intent)| fits(key, intent.value_bytes()))
         } else if let Some(accesses) = action.accesses() {
             // A transaction prepares or commits. A commit can also edit a collection, which keeps old
             // versions and so always grows.
-            action.edit().is_none() && accesses.keys.iter().all(|k| fits(&k.key, k.access.size_bytes()))
+            action.edit().is_none() && accesses.keys.iter().all(|k| fits(&k.key, k.access.value_bytes()))
         } else {
             false
         }

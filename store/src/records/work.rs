@@ -157,7 +157,7 @@ impl Change {
     pub(crate) fn work_bytes(&self, current: Option<ValueRef<'_>>, pending_bytes: usize) -> usize {
         let stored_bytes = || current.map_or(0, |v| v.as_bytes().len());
         let input_bytes_max =
-            || stored_bytes().saturating_add(pending_bytes).saturating_add(self.size_bytes());
+            || stored_bytes().saturating_add(pending_bytes).saturating_add(self.value_bytes());
         match self {
             Change::Put { .. }
             | Change::PutFor { .. }

@@ -65,7 +65,7 @@ impl SpentNames {
     }
 
     /// An upper bound of its encoded size.
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         // The other fields take no more than two such pairs.
         PAIR_BYTES * (self.closed.len() + 2)
     }

@@ -11,7 +11,7 @@ fn unacknowledged() -> TestLog {
 }
 
 fn cached(log: &TestLog) -> usize {
-    log.records.sessions().iter().map(|(_, session)| session.size_bytes()).sum()
+    log.records.sessions().iter().map(|(_, session)| session.wire_bytes()).sum()
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn every_kind_of_result_is_counted_and_bounded_until_it_is_acknowledged() {
         while returned < RESULTS_BYTES_MAX + (2 << 20) {
             let result = log.execute(action.clone());
             assert!(!result.is_truncated(&action), "the first reply is always whole");
-            returned += result.size_bytes();
+            returned += result.wire_bytes();
         }
         assert!((RESULTS_BYTES_MAX * 9 / 10..=RESULTS_BYTES_MAX).contains(&cached(&log)));
         let uncounted = log.records.bytes() - log.records.collections().bytes();
@@ -103,7 +103,7 @@ fn the_results_in_a_snapshot_of_an_earlier_release_are_bounded_on_arrival() {
     log.records.begin_snapshot(1);
     let chunk = log.records.next_chunk(1, usize::MAX).unwrap();
     let records = IncomingSnapshot::default().receive(chunk).unwrap();
-    assert_eq!(records.sessions().get(SESSION).unwrap().size_bytes(), 5);
+    assert_eq!(records.sessions().get(SESSION).unwrap().wire_bytes(), 5);
 }
 
 mod named {
@@ -177,6 +177,6 @@ mod named {
             used.into_iter().all(|(gateway, generation)| open(&mut log, gateway, 1, generation).is_err())
         );
         assert_eq!(open(&mut log, 2, 1, 1), Ok(()), "an open session is still found");
-        assert!(log.records.sessions.spent_names.unwrap().size_bytes() <= 20 * (CLOSED_GATEWAYS_MAX + 2));
+        assert!(log.records.sessions.spent_names.unwrap().wire_bytes() <= 20 * (CLOSED_GATEWAYS_MAX + 2));
     }
 }

@@ -22,7 +22,7 @@ impl Records {
     pub fn snapshot_growth_bytes(&self, action: &Action) -> usize {
         // What the action carries, what a patch may add beyond its own size, and the stored values that it
         // modifies.
-        let written_bytes = action.size_bytes() + action.amplification_bytes() + self.rewritten_bytes(action);
+        let written_bytes = action.wire_bytes() + action.amplification_bytes() + self.rewritten_bytes(action);
         // Only a key or collection whose history is kept has a queue, and gets an event.
         let event_bytes = |scope, name: &Key| match self.history.queue(scope, name) {
             Some(_) => EVENT_BYTES + name.as_bytes().len(),

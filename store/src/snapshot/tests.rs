@@ -56,8 +56,8 @@ fn step(log: &mut TestLog, kind: u8, n: u64) {
 fn transfer(from: &mut Records, to: &mut IncomingSnapshot) -> Option<Records> {
     let chunk = from.next_chunk(1, CHUNK_BYTES).expect("the snapshot is open");
     let encoded = postcard::to_vec(&chunk).unwrap();
-    assert!(encoded.len() <= chunk.size_bytes(), "{} bytes count as {}", encoded.len(), chunk.size_bytes());
-    assert!(chunk.size_bytes() <= CHUNK_BYTES + 3 * VALUE_BYTES + METADATA_BYTES, "{}", chunk.size_bytes());
+    assert!(encoded.len() <= chunk.wire_bytes(), "{} bytes count as {}", encoded.len(), chunk.wire_bytes());
+    assert!(chunk.wire_bytes() <= CHUNK_BYTES + 3 * VALUE_BYTES + METADATA_BYTES, "{}", chunk.wire_bytes());
     let is_last = chunk.is_last();
     let received = to.receive(postcard::from_bytes(&encoded).unwrap());
     assert_eq!(received.is_some(), is_last);

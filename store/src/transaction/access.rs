@@ -62,12 +62,12 @@ impl Access {
 
     /// The bytes of the values that it carries.
     #[inline]
-    pub(crate) fn size_bytes(&self) -> usize {
+    pub(crate) fn value_bytes(&self) -> usize {
         match self {
             Access::Read | Access::Reserve => 0,
-            Access::Write(intent) => intent.size_bytes(),
+            Access::Write(intent) => intent.value_bytes(),
             Access::Rewrite(value) => value.as_bytes().len(),
-            Access::Update(change) => change.size_bytes(),
+            Access::Update(change) => change.value_bytes(),
         }
     }
 }
@@ -87,8 +87,8 @@ pub struct KeyAccess {
 
 impl KeyAccess {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        KEY_OVERHEAD_BYTES + self.key.as_bytes().len() + self.access.size_bytes()
+    pub fn wire_bytes(&self) -> usize {
+        KEY_OVERHEAD_BYTES + self.key.as_bytes().len() + self.access.value_bytes()
     }
 }
 
@@ -108,13 +108,13 @@ pub struct Accesses {
 
 impl Accesses {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        KEY_OVERHEAD_BYTES + self.keys.iter().map(KeyAccess::size_bytes).sum::<usize>()
+    pub fn wire_bytes(&self) -> usize {
+        KEY_OVERHEAD_BYTES + self.keys.iter().map(KeyAccess::wire_bytes).sum::<usize>()
     }
 
     /// Whether it only reads, reserves or deletes, or otherwise carries no value.
     pub(crate) fn adds_no_data(&self) -> bool {
-        self.keys.iter().all(|key| key.access.size_bytes() == 0)
+        self.keys.iter().all(|key| key.access.value_bytes() == 0)
     }
 }
 
@@ -159,7 +159,7 @@ pub struct Evaluated {
 
 impl Evaluated {
     /// An upper bound of the encoded states.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let value_bytes = |read: &Record| read.value.as_ref().map_or(0, |value| value.as_bytes().len());
         self.reads.iter().map(|read| KEY_OVERHEAD_BYTES + value_bytes(read)).sum()
     }

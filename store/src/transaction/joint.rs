@@ -60,8 +60,8 @@ pub struct JointCommit {
 
 impl JointCommit {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        let participants = self.participants.iter().map(|(_, accesses)| NUMBER_BYTES + accesses.size_bytes());
+    pub fn wire_bytes(&self) -> usize {
+        let participants = self.participants.iter().map(|(_, accesses)| NUMBER_BYTES + accesses.wire_bytes());
         FIELDS_BYTES + participants.sum::<usize>()
     }
 
@@ -86,8 +86,8 @@ pub struct JointResult {
 
 impl JointResult {
     /// An upper bound of the encoded reads and versions.
-    pub fn size_bytes(&self) -> usize {
-        self.evaluated.size_bytes() + NUMBER_BYTES * self.versions.len()
+    pub fn wire_bytes(&self) -> usize {
+        self.evaluated.wire_bytes() + NUMBER_BYTES * self.versions.len()
     }
 }
 
@@ -152,14 +152,14 @@ impl JointPart {
     }
 
     /// An upper bound of its encoded writes, verdict and places.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let of_key = |key: &Key| NUMBER_BYTES + key.as_bytes().len();
         let writes =
-            self.writes.iter().map(|(key, intent)| of_key(key) + 2 * NUMBER_BYTES + intent.size_bytes());
+            self.writes.iter().map(|(key, intent)| of_key(key) + 2 * NUMBER_BYTES + intent.value_bytes());
         let of_verdict = self.verdict.as_ref().map_or(0, |verdict| match &verdict.outcome {
-            JointOutcome::Evaluated(result) => FIELDS_BYTES + result.size_bytes(),
+            JointOutcome::Evaluated(result) => FIELDS_BYTES + result.wire_bytes(),
             JointOutcome::Conflict(keys) => FIELDS_BYTES + keys.iter().map(of_key).sum::<usize>(),
         });
-        writes.sum::<usize>() + of_verdict + self.places.as_ref().map_or(0, Places::size_bytes)
+        writes.sum::<usize>() + of_verdict + self.places.as_ref().map_or(0, Places::wire_bytes)
     }
 }

@@ -71,13 +71,13 @@ pub struct CollectionPart {
 
 impl CollectionPart {
     /// An upper bound of its encoded size.
-    pub fn size_bytes(&self) -> usize {
-        let guards = self.guards.iter().map(Guard::size_bytes);
+    pub fn wire_bytes(&self) -> usize {
+        let guards = self.guards.iter().map(Guard::wire_bytes);
         let reads = self.reads.iter().map(|(key, _)| ITEM_OVERHEAD_BYTES + key.as_bytes().len());
         ITEM_OVERHEAD_BYTES
             + self.name.as_bytes().len()
             + guards.chain(reads).sum::<usize>()
-            + self.edit.as_ref().map_or(0, CollectionEdit::size_bytes)
+            + self.edit.as_ref().map_or(0, CollectionEdit::wire_bytes)
     }
 
     /// The ranges that the transaction has read.
@@ -113,11 +113,11 @@ pub enum Guard {
 }
 
 impl Guard {
-    fn size_bytes(&self) -> usize {
+    fn wire_bytes(&self) -> usize {
         match self {
             Guard::Lock { key, .. } => ITEM_OVERHEAD_BYTES + key.as_bytes().len(),
             Guard::Lease(_) => ITEM_OVERHEAD_BYTES,
-            Guard::Range(read) => 2 * ITEM_OVERHEAD_BYTES + read.span.size_bytes(),
+            Guard::Range(read) => 2 * ITEM_OVERHEAD_BYTES + read.span.wire_bytes(),
         }
     }
 }
@@ -156,14 +156,14 @@ impl Concluded {
     }
 
     /// An upper bound of the encoded keys and values in it.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         // The keys that a denial names. Each changed key also takes up to 4 bytes for its length.
         let named_bytes = match &self.collection {
-            Err(CollectionDenial::GuardLost(guard)) => guard.size_bytes(),
+            Err(CollectionDenial::GuardLost(guard)) => guard.wire_bytes(),
             Err(CollectionDenial::Changed(keys)) => keys.iter().map(|key| 4 + key.as_bytes().len()).sum(),
             Ok(_) | Err(CollectionDenial::ConditionFailed(_) | CollectionDenial::Refused(_)) => 0,
         };
-        self.evaluated.size_bytes() + named_bytes + self.edited().map_or(0, EditResult::size_bytes)
+        self.evaluated.wire_bytes() + named_bytes + self.edited().map_or(0, EditResult::wire_bytes)
     }
 
     /// The same outcome, without the results of the edit and the changed keys. It replaces a result that is

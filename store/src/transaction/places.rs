@@ -85,7 +85,7 @@ impl Places {
     }
 
     /// An upper bound of its encoded size. Replicas discard events by this count, so it must never change.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         NUMBER_BYTES + self.0.len()
     }
 
@@ -132,10 +132,10 @@ impl Participants {
 
     /// An upper bound of its encoded size, without its length.
     #[inline]
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         match self {
             Participants::Unplaced(ids) => PARTITION_BYTES * ids.len(),
-            Participants::Placed(places) => places.size_bytes(),
+            Participants::Placed(places) => places.wire_bytes(),
         }
     }
 
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(Vec::from_iter(places.iter()), all);
         let participants = Participants::Placed(places);
         let bytes = postcard::to_vec(&participants).unwrap();
-        assert!(bytes.len() <= participants.size_bytes());
+        assert!(bytes.len() <= participants.wire_bytes());
         assert_eq!(postcard::from_bytes(&bytes), Ok(participants));
         for numbers in [vec![PLACED_MARK, 4], vec![PLACED_MARK, 3, 1], vec![1, PLACED_MARK]] {
             assert_eq!(Participants::from_numbers(numbers), None);

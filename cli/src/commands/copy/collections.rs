@@ -199,12 +199,12 @@ impl CollectionCopier {
                 continue;
             }
             let is_text = |w: &Write| w.item.text_key().is_some();
-            let is_full = batch.len() >= BATCH_KEYS_MAX || bytes + write.item.size_bytes() > BATCH_BYTES_MAX;
+            let is_full = batch.len() >= BATCH_KEYS_MAX || bytes + write.item.data_bytes() > BATCH_BYTES_MAX;
             if is_full || batch.last().is_some_and(|last| is_text(last) != is_text(&write)) {
                 ledger.flush(&mut writer, std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
-            bytes += write.item.size_bytes();
+            bytes += write.item.data_bytes();
             batch.push(write);
         }
         ledger.flush(&mut writer, batch).await?;

@@ -130,7 +130,7 @@ impl<'a> Collections<'a> {
         let (batch, unread) = self.unread.split_at(self.batch_count.min(self.unread.len()));
         let cursors = batch.iter().map(|(name, at)| Cursor::open(self.client, name, *at, self.prefix));
         let cursors = join_all(cursors).await;
-        let bytes: usize = cursors.iter().flatten().flat_map(|c| &c.page).map(Item::size_bytes).sum();
+        let bytes: usize = cursors.iter().flatten().flat_map(|c| &c.page).map(Item::data_bytes).sum();
         let fitting = BATCH_BYTES * batch.len() / bytes.max(1);
         self.batch_count = fitting.clamp(1, BATCH_COLLECTIONS_MAX.min(BATCH_GROWTH * self.batch_count));
         self.opened = batch.iter().map(|(name, _)| name.as_str()).zip(cursors).collect();

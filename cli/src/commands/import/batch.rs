@@ -74,7 +74,7 @@ pub(super) struct Batch {
     bytes: usize,
 }
 
-fn size_bytes(record: &Record) -> usize {
+fn data_bytes(record: &Record) -> usize {
     record.key.len() + record.value.as_bytes().len()
 }
 
@@ -100,12 +100,12 @@ impl Batch {
         self.tasks.first().is_none_or(|Task { record: first, .. }| {
             let is_alike =
                 first.collection == record.collection && has_text_key(first) == has_text_key(record);
-            is_alike && self.bytes + size_bytes(record) <= bytes_max
+            is_alike && self.bytes + data_bytes(record) <= bytes_max
         })
     }
 
     pub(super) fn push(&mut self, line: u64, record: Record) {
-        self.bytes += size_bytes(&record);
+        self.bytes += data_bytes(&record);
         self.tasks.push(Task { line, record, replaces: None, side_records: SideRecords::default() });
     }
 

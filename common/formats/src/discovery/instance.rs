@@ -138,10 +138,10 @@ impl Instance {
 
     /// Its approximate size in a response, which repeats its node for each instance, and its tags for each
     /// check.
-    pub fn size_bytes(&self) -> usize {
-        self.machine.stored.as_ref().map_or(0, |node| node.size_bytes)
-            + self.stored.size_bytes * (1 + self.checks.len())
-            + self.all_checks().map(|check| check.stored.size_bytes).sum::<usize>()
+    pub fn response_bytes(&self) -> usize {
+        self.machine.stored.as_ref().map_or(0, |node| node.memory_bytes)
+            + self.stored.memory_bytes * (1 + self.checks.len())
+            + self.all_checks().map(|check| check.stored.memory_bytes).sum::<usize>()
     }
 
     /// The state of its worst check.

@@ -139,7 +139,7 @@ impl Registry {
     }
 
     /// Its approximate size in memory, without the reports.
-    pub fn size_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.space.used_bytes
     }
 
@@ -262,7 +262,7 @@ impl Registry {
     /// bounded.
     pub fn grows_with(&self, key: &Key, value: &Value) -> bool {
         let keeps_size = |(kind, id)| match kind {
-            Kind::Service => Some(record_bytes(key, value) <= self.services.get(&id)?.size_bytes),
+            Kind::Service => Some(record_bytes(key, value) <= self.services.get(&id)?.memory_bytes),
             Kind::Check => {
                 let (mut check, new) = (self.checks.get(&id)?.record.clone(), decode::<CheckRecord>(value)?);
                 (check.status, check.output) = (new.status, truncate_output(&new.output));
@@ -406,11 +406,11 @@ impl Registry {
         let Some(service) = self.services.get(id) else { return self.instance_usage.set(&key, b"", 0) };
         let check_bytes = |check: &Check| {
             let id = Id::new(&id.node, &check.id);
-            check.stored.size_bytes
-                + self.probes.get(&id).map_or(0, |probe| probe.size_bytes)
-                + self.heartbeats.get(&id).map_or(0, |heartbeat| heartbeat.size_bytes)
+            check.stored.memory_bytes
+                + self.probes.get(&id).map_or(0, |probe| probe.memory_bytes)
+                + self.heartbeats.get(&id).map_or(0, |heartbeat| heartbeat.memory_bytes)
         };
-        let bytes = service.size_bytes + self.checks_of(id).iter().map(check_bytes).sum::<usize>();
+        let bytes = service.memory_bytes + self.checks_of(id).iter().map(check_bytes).sum::<usize>();
         self.instance_usage.set(&key, (service.record.name.to_ascii_lowercase() + "/").as_bytes(), bytes);
     }
 
@@ -589,7 +589,7 @@ mod tests {
             drop(change(&mut registry, &format!("report/web/10.0.0.1:{port}"), Some(&large)))
         });
         assert!((1..60).contains(&registry.instances().count()));
-        assert_eq!((registry.size_bytes(), registry.is_complete()), (0, true));
+        assert_eq!((registry.memory_bytes(), registry.is_complete()), (0, true));
     }
 
     proptest! {
@@ -625,7 +625,7 @@ mod tests {
             let names: BTreeSet<_> = loaded.instances().filter(|i| !i.needs_entry()).map(|i| &i.service().name).collect();
             prop_assert_eq!(BTreeSet::from_iter(followed.one_per_tags.iter().map(|i| &i.service().name)), names);
             prop_assert_eq!(&loaded.node_names, &followed.node_names);
-            prop_assert_eq!(loaded.size_bytes(), followed.size_bytes());
+            prop_assert_eq!(loaded.memory_bytes(), followed.memory_bytes());
             prop_assert_eq!((loaded.instance_usage, loaded.report_usage), (followed.instance_usage, followed.report_usage));
         }
     }

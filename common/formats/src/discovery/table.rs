@@ -30,20 +30,20 @@ pub struct Stored<T> {
     /// The lease with which it ends.
     pub lease: LeaseId,
     /// Its approximate size in memory.
-    pub size_bytes: usize,
+    pub memory_bytes: usize,
 }
 
 impl<T> Stored<T> {
     /// The record that was decoded from `item`.
-    pub fn new(record: T, item: &CollectionItem, size_bytes: usize) -> Stored<T> {
+    pub fn new(record: T, item: &CollectionItem, memory_bytes: usize) -> Stored<T> {
         let CollectionItem { create_revision, mod_revision, lease, .. } = *item;
-        Stored { record, create_revision, mod_revision, lease, size_bytes }
+        Stored { record, create_revision, mod_revision, lease, memory_bytes }
     }
 
     /// Another record that stems from the same key.
     pub(super) fn derive<U>(&self, record: U) -> Arc<Stored<U>> {
-        let Stored { create_revision, mod_revision, lease, size_bytes, .. } = *self;
-        Arc::new(Stored { record, create_revision, mod_revision, lease, size_bytes })
+        let Stored { create_revision, mod_revision, lease, memory_bytes, .. } = *self;
+        Arc::new(Stored { record, create_revision, mod_revision, lease, memory_bytes })
     }
 }
 
@@ -94,18 +94,18 @@ impl<T: DeserializeOwned> Table<T> {
     ) -> Option<Arc<Stored<T>>> {
         let old = self.get(id).cloned();
         if let Some(old) = &old {
-            space.used_bytes -= old.size_bytes;
+            space.used_bytes -= old.memory_bytes;
             self.0.remove_mut(id);
         }
         let Some(value) = &item.value else { return old };
         let Some(record) = decode(value) else { return old };
-        let size_bytes = record_bytes(&item.key, value);
-        if space.used_bytes + size_bytes > space.bytes_max {
+        let memory_bytes = record_bytes(&item.key, value);
+        if space.used_bytes + memory_bytes > space.bytes_max {
             space.has_overflowed = true;
             return old;
         }
-        space.used_bytes += size_bytes;
-        self.0.insert_mut(id.clone(), Arc::new(Stored::new(record, item, size_bytes)));
+        space.used_bytes += memory_bytes;
+        self.0.insert_mut(id.clone(), Arc::new(Stored::new(record, item, memory_bytes)));
         old
     }
 }

@@ -44,7 +44,7 @@ pub struct QueueLimits {
 struct QueuedMessage<T> {
     message: Message,
     attachment: T,
-    size_bytes: usize,
+    wire_bytes: usize,
     /// The class whose backlog includes it. A small message that waits for a large one must not hold back
     /// other lanes.
     charged_to: Class,
@@ -94,7 +94,7 @@ pub struct MessageBatch<T> {
     /// Their lane.
     pub lane: Lane,
     /// Their estimated size.
-    pub size_bytes: usize,
+    pub wire_bytes: usize,
     /// The messages with their attachments. There are none if all have expired.
     pub messages: Vec<(Message, T)>,
 }
@@ -129,20 +129,20 @@ impl<T> SendQueue<T> {
 
     /// Whether a driver whose socket has room may write this message without queueing it.
     #[inline]
-    pub fn may_bypass(&self, message: &Message, size_bytes: usize) -> bool {
-        let lane = Lane::of(message, size_bytes);
+    pub fn may_bypass(&self, message: &Message, wire_bytes: usize) -> bool {
+        let lane = Lane::of(message, wire_bytes);
         // A small reply that is written at once arrives before its attempt times out.
         self.is_empty()
-            && Class::of(lane, size_bytes) <= Class::Small
-            && (size_bytes < PAYLOAD_BYTES_MIN
+            && Class::of(lane, wire_bytes) <= Class::Small
+            && (wire_bytes < PAYLOAD_BYTES_MIN
                 || matches!(lane, Lane::Replies(_))
-                || AnswerId::of(message, size_bytes).is_none())
+                || AnswerId::of(message, wire_bytes).is_none())
     }
 
     /// Queues a message. Returns false if the queue is full, or the same answer is still in transit.
-    pub fn push(&mut self, now: Time, message: Message, size_bytes: usize, attachment: T) -> bool {
-        let lane = Lane::of(&message, size_bytes);
-        let class = Class::of(lane, size_bytes);
+    pub fn push(&mut self, now: Time, message: Message, wire_bytes: usize, attachment: T) -> bool {
+        let lane = Lane::of(&message, wire_bytes);
+        let class = Class::of(lane, wire_bytes);
         let charged_to = self.lanes.get(&lane).map_or(class, |queue| queue.class.max(class));
         // Snapshots have a limit of their own, or they would lose their share.
         let first = if class == Class::Snapshot { class.index() } else { 0 };
@@ -151,17 +151,17 @@ impl<T> SendQueue<T> {
         // One message may exceed the limit by itself, and must not cost the small ones behind it their place.
         let excess_bytes = self.classes[charged_to.index()].under_way.as_ref().map_or(0, |b| b.left_bytes);
         if ahead_bytes - excess_bytes >= self.limits.bytes_max
-            || AnswerId::of(&message, size_bytes).is_some_and(|id| !self.repeats.insert(now, id))
+            || AnswerId::of(&message, wire_bytes).is_some_and(|id| !self.repeats.insert(now, id))
         {
             return false;
         }
-        self.classes[charged_to.index()].charge(lane, size_bytes);
+        self.classes[charged_to.index()].charge(lane, wire_bytes);
         self.len += 1;
         let queue = self.lanes.entry(lane).or_insert_with(|| {
             self.classes[class.index()].turns.push_back(lane);
             LaneQueue { class, messages: VecDeque::with_capacity(1) }
         });
-        queue.messages.push_back(QueuedMessage { message, attachment, size_bytes, charged_to, since: now });
+        queue.messages.push_back(QueuedMessage { message, attachment, wire_bytes, charged_to, since: now });
         true
     }
 
@@ -180,24 +180,24 @@ impl<T> SendQueue<T> {
         let lane = own.turns.pop_front_if(|_| own.under_way.is_none())?;
         let queue = self.lanes.get_mut(&lane)?;
         let bytes_max = if class == Class::Snapshot { SNAPSHOT_BATCH_BYTES } else { SMALL_BYTES_MAX };
-        let mut batch = MessageBatch { lane, size_bytes: 0, messages: Vec::new() };
+        let mut batch = MessageBatch { lane, wire_bytes: 0, messages: Vec::new() };
         let mut progress = BatchProgress { lane, left_bytes: 0, messages: 0, answers: Vec::new() };
         while let Some(next) = queue
             .messages
-            .pop_front_if(|m| progress.messages == 0 || batch.size_bytes + m.size_bytes <= bytes_max)
+            .pop_front_if(|m| progress.messages == 0 || batch.wire_bytes + m.wire_bytes <= bytes_max)
         {
-            self.classes[next.charged_to.index()].release(lane, next.size_bytes);
+            self.classes[next.charged_to.index()].release(lane, next.wire_bytes);
             progress.messages += 1;
-            progress.answers.extend(AnswerId::of(&next.message, next.size_bytes));
+            progress.answers.extend(AnswerId::of(&next.message, next.wire_bytes));
             let expires = matches!(lane, Lane::Attempts(_) | Lane::Replies(_));
             if !expires || now.since(next.since) < self.limits.operation_deadline {
-                batch.size_bytes += next.size_bytes;
+                batch.wire_bytes += next.wire_bytes;
                 batch.messages.push((next.message, next.attachment));
             }
         }
         let own = &mut self.classes[class.index()];
-        own.charge(lane, batch.size_bytes);
-        own.under_way = Some(BatchProgress { left_bytes: batch.size_bytes, ..progress });
+        own.charge(lane, batch.wire_bytes);
+        own.under_way = Some(BatchProgress { left_bytes: batch.wire_bytes, ..progress });
         Some(batch)
     }
 
@@ -216,7 +216,7 @@ impl<T> SendQueue<T> {
         if let Some(queue) = self.lanes.get_mut(&batch.lane)
             && let Some(next) = queue.messages.front()
         {
-            queue.class = Class::of(batch.lane, next.size_bytes);
+            queue.class = Class::of(batch.lane, next.wire_bytes);
             self.classes[queue.class.index()].turns.push_back(batch.lane);
         } else {
             self.lanes.remove(&batch.lane);

@@ -29,12 +29,12 @@ pub(super) struct AnswerId(Question, Option<(NodeId, NodeId)>);
 impl AnswerId {
     /// `None` unless the message is a large answer.
     #[allow(clippy::wildcard_enum_match_arm, reason = "few messages are large answers")]
-    pub(super) fn of(message: &Message, size_bytes: usize) -> Option<AnswerId> {
+    pub(super) fn of(message: &Message, wire_bytes: usize) -> Option<AnswerId> {
         let question = match message {
-            _ if size_bytes < PAYLOAD_BYTES_MIN => return None,
+            _ if wire_bytes < PAYLOAD_BYTES_MIN => return None,
             Message::Relay { origin, to, messages } => {
                 let [only] = messages.as_slice() else { return None };
-                return Some(AnswerId(AnswerId::of(only, size_bytes)?.0, Some((origin.id, to.id))));
+                return Some(AnswerId(AnswerId::of(only, wire_bytes)?.0, Some((origin.id, to.id))));
             }
             Message::Log { partition, message } => match message.body {
                 PaxosBody::Promise { ballot, after, .. }

@@ -24,24 +24,24 @@ pub fn size_estimate(message: &Message) -> usize {
     SMALL
         + match message {
             Message::Log { message, .. } => entries_bytes(&message.body),
-            Message::SharedLog { body, .. } => body.size_bytes(),
+            Message::SharedLog { body, .. } => body.wire_bytes(),
             Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
-                PartitionOp::Execute(_, action) => action.size_bytes(),
+                PartitionOp::Execute(_, action) => action.wire_bytes(),
                 PartitionOp::Read(key)
                 | PartitionOp::ReadOrChecksum(key)
                 | PartitionOp::TxReadUpTo(key, _) => key.as_bytes().len(),
                 PartitionOp::Query(collection, query) | PartitionOp::QueryOrChecksum(collection, query) => {
-                    collection.as_bytes().len() + query.size_bytes()
+                    collection.as_bytes().len() + query.wire_bytes()
                 }
                 PartitionOp::Reserve(read) => read.key.as_bytes().len(),
-                PartitionOp::Point(read) => read.size_bytes(),
-                PartitionOp::Keys(query) => query.size_bytes(),
-                PartitionOp::Find(query) => query.size_bytes(),
-                PartitionOp::Scan(_, scan) => scan.size_bytes(),
-                PartitionOp::Backup(op) => op.size_bytes(),
-                PartitionOp::History(op) => op.size_bytes(),
-                PartitionOp::FinishPlaced(_, _, places) => places.size_bytes(),
+                PartitionOp::Point(read) => read.wire_bytes(),
+                PartitionOp::Keys(query) => query.wire_bytes(),
+                PartitionOp::Find(query) => query.wire_bytes(),
+                PartitionOp::Scan(_, scan) => scan.wire_bytes(),
+                PartitionOp::Backup(op) => op.wire_bytes(),
+                PartitionOp::History(op) => op.wire_bytes(),
+                PartitionOp::FinishPlaced(_, _, places) => places.wire_bytes(),
                 PartitionOp::TxStatus(_)
                 | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
@@ -58,25 +58,25 @@ pub fn size_estimate(message: &Message) -> usize {
                     CommandResult::Done { value: v, .. } | CommandResult::Refused { value: v, .. },
                 ) => value(v),
                 AttemptResult::Queried(queried) => {
-                    queried.as_ref().as_ref().map_or(0, QueryResult::size_bytes)
+                    queried.as_ref().as_ref().map_or(0, QueryResult::wire_bytes)
                 }
                 AttemptResult::Applied(CommandResult::Edited(edited)) => {
-                    edited.as_ref().as_ref().map_or(0, EditResult::size_bytes)
+                    edited.as_ref().as_ref().map_or(0, EditResult::wire_bytes)
                 }
                 AttemptResult::Applied(CommandResult::Conflict(keys)) => {
                     keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
                 }
                 AttemptResult::Applied(
                     CommandResult::Evaluated(evaluated) | CommandResult::EvaluatedAt(evaluated, _),
-                ) => evaluated.size_bytes(),
-                AttemptResult::CommittedAt(_, places) => places.size_bytes(),
-                AttemptResult::Applied(CommandResult::Concluded(concluded)) => concluded.size_bytes(),
-                AttemptResult::Applied(CommandResult::Joint(result)) => result.size_bytes(),
-                AttemptResult::Backup(result) => result.size_bytes(),
-                AttemptResult::Keys(page) => page.size_bytes(),
-                AttemptResult::History(answer) => answer.size_bytes(),
-                AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
-                AttemptResult::Scanned(_, page) => page.as_ref().as_ref().map_or(0, ScanPage::size_bytes),
+                ) => evaluated.wire_bytes(),
+                AttemptResult::CommittedAt(_, places) => places.wire_bytes(),
+                AttemptResult::Applied(CommandResult::Concluded(concluded)) => concluded.wire_bytes(),
+                AttemptResult::Applied(CommandResult::Joint(result)) => result.wire_bytes(),
+                AttemptResult::Backup(result) => result.wire_bytes(),
+                AttemptResult::Keys(page) => page.wire_bytes(),
+                AttemptResult::History(answer) => answer.wire_bytes(),
+                AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::wire_bytes),
+                AttemptResult::Scanned(_, page) => page.as_ref().as_ref().map_or(0, ScanPage::wire_bytes),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxStatus(_)
                 | AttemptResult::ValueOmitted { .. }
@@ -86,7 +86,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 | AttemptResult::Rejected(_)
                 | AttemptResult::LeadershipLost => 0,
             },
-            Message::SnapshotChunk { chunk: part, .. } => part.size_bytes(),
+            Message::SnapshotChunk { chunk: part, .. } => part.wire_bytes(),
             Message::JoinAccepted(retired)
             | Message::JoinAcceptedAtLevel(retired)
             | Message::ListCollectionsReply(retired) => match *retired {},
@@ -101,18 +101,18 @@ pub fn size_estimate(message: &Message) -> usize {
                 }
             }
             Message::Relay { messages, .. } => messages.iter().map(size_estimate).sum(),
-            Message::ChangePoll(poll) => poll.size_bytes(),
-            Message::ChangePollReply(reply) => reply.size_bytes(),
-            Message::HistoryPoll(poll) => poll.size_bytes(),
-            Message::HistoryPollReply(reply) => reply.size_bytes(),
-            Message::TransactionPoll(_, poll) => poll.size_bytes(),
-            Message::TransactionPollReply(_, reply) => reply.size_bytes(),
-            Message::Sweep(request) => request.partitions.size_bytes() + request.query.size_bytes(),
-            Message::SweepReply(reply) => reply.size_bytes(),
-            Message::Scan(_, request) => request.partitions.size_bytes() + request.scan.size_bytes(),
-            Message::ScanReply(_, reply) => reply.size_bytes(),
-            Message::Verify(message) => message.size_bytes(),
-            Message::Cut(message) => message.size_bytes(),
+            Message::ChangePoll(poll) => poll.wire_bytes(),
+            Message::ChangePollReply(reply) => reply.wire_bytes(),
+            Message::HistoryPoll(poll) => poll.wire_bytes(),
+            Message::HistoryPollReply(reply) => reply.wire_bytes(),
+            Message::TransactionPoll(_, poll) => poll.wire_bytes(),
+            Message::TransactionPollReply(_, reply) => reply.wire_bytes(),
+            Message::Sweep(request) => request.partitions.wire_bytes() + request.query.wire_bytes(),
+            Message::SweepReply(reply) => reply.wire_bytes(),
+            Message::Scan(_, request) => request.partitions.wire_bytes() + request.scan.wire_bytes(),
+            Message::ScanReply(_, reply) => reply.wire_bytes(),
+            Message::Verify(message) => message.wire_bytes(),
+            Message::Cut(message) => message.wire_bytes(),
             Message::NoRoom { partitions } => partitions.len() * 2,
             Message::LastCopy { .. } | Message::SnapshotAbort { .. } => 0,
             Message::Greeting(g) => 2 * MEMBER + g.retired.len() * 10,
@@ -129,13 +129,13 @@ pub fn size_estimate(message: &Message) -> usize {
             ) => successors.len() * PEER,
             Message::RecoverySurveyReply { summaries: holdings, .. } => holdings.len() * 3 * PEER,
             Message::FreshnessCheckReply { votes_ends, .. } => votes_ends.len() * 8,
-            Message::StaleRead { target, .. } => target.size_bytes(),
-            Message::StaleReadReply { answer: StaleAnswer::Data(data, _), .. } => data.size_bytes(),
+            Message::StaleRead { target, .. } => target.wire_bytes(),
+            Message::StaleReadReply { answer: StaleAnswer::Data(data, _), .. } => data.wire_bytes(),
             Message::LeaderHint { partitions } => partitions.len() * 5,
             Message::Inspect { key, .. } => key.as_bytes().len(),
             Message::LocalCollections { local, .. } => {
                 let rates = local.rates.iter().map(|(name, _)| 16 + name.as_bytes().len());
-                local.listing.collections.iter().map(CollectionSummary::size_bytes).chain(rates).sum()
+                local.listing.collections.iter().map(CollectionSummary::wire_bytes).chain(rates).sum()
             }
             Message::Chord(_)
             | Message::Join { .. }
@@ -191,9 +191,9 @@ fn entries_bytes(body: &PaxosBody<store::Command>) -> usize {
 #[inline]
 fn entry(entry: &Entry<store::Command>) -> usize {
     match &entry.command {
-        EntryPayload::Apply(c) => 16 + c.size_bytes(),
+        EntryPayload::Apply(c) => 16 + c.wire_bytes(),
         EntryPayload::Reconfigure(nodes) => 32 * nodes.len(),
         EntryPayload::NewLeader | EntryPayload::Join => 16,
-        EntryPayload::Shared(_) => entry.size_bytes(),
+        EntryPayload::Shared(_) => entry.wire_bytes(),
     }
 }

@@ -115,8 +115,8 @@ pub struct ListedRange {
 
 impl ListedRange {
     /// Its memory, which is also an upper bound of its usual encoded size.
-    pub fn size_bytes(&self) -> usize {
-        self.asked.size_bytes() + self.passed.size_bytes() + size_of_val::<[ReadPoint]>(&self.points.0)
+    pub fn memory_bytes(&self) -> usize {
+        self.asked.wire_bytes() + self.passed.wire_bytes() + size_of_val::<[ReadPoint]>(&self.points.0)
     }
 }
 
@@ -157,7 +157,7 @@ impl TxLog {
 
     /// The memory of the guards of its ranges.
     pub fn range_bytes(&self) -> usize {
-        self.trailer.ranges.iter().map(ListedRange::size_bytes).sum()
+        self.trailer.ranges.iter().map(ListedRange::memory_bytes).sum()
     }
 
     /// Where the transaction has read in a partition. A listing reads all of them.
@@ -201,12 +201,12 @@ pub enum ScanRole {
 
 impl ScanRole {
     /// The approximate encoded size.
-    pub fn size_bytes(&self) -> usize {
+    pub fn wire_bytes(&self) -> usize {
         let of_range = |range: &ListedRange| {
-            range.asked.size_bytes() + range.passed.size_bytes() + 3 * range.points.0.len()
+            range.asked.wire_bytes() + range.passed.wire_bytes() + 3 * range.points.0.len()
         };
         match self {
-            ScanRole::Listing(reservation) => reservation.as_ref().map_or(0, |own| own.span.size_bytes()),
+            ScanRole::Listing(reservation) => reservation.as_ref().map_or(0, |own| own.span.wire_bytes()),
             ScanRole::Check(check) => check.ranges.iter().map(of_range).sum(),
             ScanRole::Ends => 0,
         }

@@ -91,7 +91,7 @@ pub(crate) fn admit_chunk(
     is_member: bool,
     chunk: &SnapshotChunk,
 ) -> bool {
-    let bytes = chunk.size_bytes() + CHUNK_OVERHEAD_BYTES;
+    let bytes = chunk.wire_bytes() + CHUNK_OVERHEAD_BYTES;
     let fits =
         fits(ctx, bytes, ctx.disk.budget.snapshot_bytes) && (is_member || !ctx.disk.budget.is_exhausted());
     let budget = &mut ctx.disk.budget;
@@ -110,7 +110,7 @@ fn added_bytes(entry: &Entry<Command>) -> usize {
         matches!(command, Command::Execute { action, .. } if !action.is_allowed_when_full())
             || matches!(command, Command::Joint(part) if part.adds_data())
     };
-    if entry.commands().any(adds_data) { entry.size_bytes() } else { 0 }
+    if entry.commands().any(adds_data) { entry.wire_bytes() } else { 0 }
 }
 
 /// The bytes in a message that this node may turn away without blocking the partition: entries that were

@@ -101,10 +101,10 @@ impl SnapshotLane {
 
     /// Sends a message, and returns its position.
     pub(super) fn send(&mut self, ctx: &mut Context, message: Message) -> usize {
-        let size_bytes = size_estimate(&message);
-        self.position += size_bytes;
+        let wire_bytes = size_estimate(&message);
+        self.position += wire_bytes;
         // The link's backlog includes the message from now on, although the transport reports it only later.
-        ctx.count_for_link(self.to.id, Lane::of(&message, size_bytes), size_bytes);
+        ctx.count_for_link(self.to.id, Lane::of(&message, wire_bytes), wire_bytes);
         ctx.send(self.to, message);
         self.position
     }
@@ -117,7 +117,7 @@ impl SnapshotLane {
 
     /// Gives back the part of the window that a chunk has taken.
     fn release(&mut self, chunk: &UnackedChunk) {
-        self.unacked_bytes -= chunk.size_bytes;
+        self.unacked_bytes -= chunk.wire_bytes;
         self.window_used_bytes -= chunk.window_bytes;
     }
 }
@@ -125,7 +125,7 @@ impl SnapshotLane {
 #[derive(Debug)]
 struct UnackedChunk {
     chunk: SnapshotChunk,
-    size_bytes: usize,
+    wire_bytes: usize,
     window_bytes: usize,
     position: usize,
 }
@@ -247,7 +247,7 @@ impl OutgoingTransfer {
         for chunk in &self.unacked {
             lane.release(chunk);
         }
-        lane.ahead_bytes -= self.ahead.iter().map(|(_, size_bytes)| size_bytes).sum::<usize>();
+        lane.ahead_bytes -= self.ahead.iter().map(|(_, wire_bytes)| wire_bytes).sum::<usize>();
         if let Some(p) = replicas.get_mut(self.partition) {
             p.records.end_snapshot(self.id);
             p.write_credit_bytes = None;
@@ -333,10 +333,10 @@ impl OutgoingTransfer {
             && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
         let bytes_max = if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max };
         let chunk = p.records.next_chunk(self.id, bytes_max)?;
-        let size_bytes = chunk.size_bytes();
-        self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
-        self.chase.on_built(size_bytes);
-        self.last_sample.chase_since.on_built(size_bytes);
+        let wire_bytes = chunk.wire_bytes();
+        self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(wire_bytes);
+        self.chase.on_built(wire_bytes);
+        self.last_sample.chase_since.on_built(wire_bytes);
         // The transfer also builds ahead if its chunks are larger than the initial data and the logged writes
         // can explain. That happens if small writes, such as changes of a TTL, keep making it send large
         // values again.
@@ -347,7 +347,7 @@ impl OutgoingTransfer {
             self.log_snapshot = Some(p.log.snapshot());
             self.unbuilt_bytes = 0;
         }
-        Some((chunk, size_bytes))
+        Some((chunk, wire_bytes))
     }
 
     /// If this transfer builds ahead, builds further chunks until they fill `room_bytes` of memory. Returns
@@ -364,10 +364,10 @@ impl OutgoingTransfer {
                 break;
             }
             let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
-            let (chunk, size_bytes) = self.build_chunk(ctx, p, lane.to).ok_or(TransferFault::Interrupted)?;
-            self.ahead.push_back((chunk, size_bytes));
-            lane.ahead_bytes += size_bytes;
-            room_bytes = room_bytes.saturating_sub(size_bytes);
+            let (chunk, wire_bytes) = self.build_chunk(ctx, p, lane.to).ok_or(TransferFault::Interrupted)?;
+            self.ahead.push_back((chunk, wire_bytes));
+            lane.ahead_bytes += wire_bytes;
+            room_bytes = room_bytes.saturating_sub(wire_bytes);
         }
         Ok(room_bytes)
     }
@@ -389,21 +389,21 @@ impl OutgoingTransfer {
         lane: &mut SnapshotLane,
     ) -> Option<()> {
         let p = replicas.get_mut(self.partition)?;
-        let (chunk, size_bytes) = match self.ahead.pop_front() {
-            Some((chunk, size_bytes)) => {
-                lane.ahead_bytes -= size_bytes;
-                (chunk, size_bytes)
+        let (chunk, wire_bytes) = match self.ahead.pop_front() {
+            Some((chunk, wire_bytes)) => {
+                lane.ahead_bytes -= wire_bytes;
+                (chunk, wire_bytes)
             }
             None => self.build_chunk(ctx, p, lane.to)?,
         };
         // `write_credit_bytes` is set only while writes are throttled, and is what they may still write. They
         // get half of each chunk's size, so that the remainder shrinks.
-        p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
-        lane.unacked_bytes += size_bytes;
+        p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + wire_bytes / 2);
+        lane.unacked_bytes += wire_bytes;
         // No chunk takes the whole window, so that the link is busy while the receiver stores a large one.
-        let window_bytes = size_bytes.min(ctx.config.snapshot_in_flight_bytes_max.div_ceil(2));
+        let window_bytes = wire_bytes.min(ctx.config.snapshot_in_flight_bytes_max.div_ceil(2));
         lane.window_used_bytes += window_bytes;
-        self.unacked.push_back(UnackedChunk { chunk, size_bytes, window_bytes, position: 0 });
+        self.unacked.push_back(UnackedChunk { chunk, wire_bytes, window_bytes, position: 0 });
         Some(())
     }
 
@@ -440,7 +440,7 @@ impl OutgoingTransfer {
         }
         while let Some(first) = self.unacked.pop_front_if(|c| c.chunk.number < chunks) {
             lane.release(&first);
-            lane.acked_bytes += first.size_bytes;
+            lane.acked_bytes += first.wire_bytes;
             lane.acked_position = first.position;
             lane.acked_at = now;
             self.acked += 1;
@@ -477,7 +477,7 @@ impl OutgoingTransfer {
         let (now, to) = (ctx.now, lane.to.id);
         self.excuse_silence(ctx, lane);
         if now.since(self.silent_since) >= silence_max(ctx, to) {
-            let unacked_bytes: usize = self.unacked.iter().map(|chunk| chunk.size_bytes).sum();
+            let unacked_bytes: usize = self.unacked.iter().map(|chunk| chunk.wire_bytes).sum();
             let is_expensive = unacked_bytes >= EXPENSIVE_BYTES;
             return Err(if is_expensive { TransferFault::TimedOut } else { TransferFault::Interrupted });
         }

@@ -34,13 +34,13 @@ impl Sharing {
         &self,
         config: &Config,
         replica: &Partition,
-        size_bytes: usize,
+        wire_bytes: usize,
     ) -> bool {
         let Some(state) = replica.log.shared_log().and_then(|log| self.logs.get(&log)) else { return false };
         // As in a partition's own log, small writes do not wait for larger ones.
         let limit = config.undecided_bytes_max;
-        let size_limit = if size_bytes > SMALL_BYTES_MAX { limit } else { limit + limit / 4 };
-        state.term.undecided_bytes + state.term.draft.size_bytes >= size_limit
+        let size_limit = if wire_bytes > SMALL_BYTES_MAX { limit } else { limit + limit / 4 };
+        state.term.undecided_bytes + state.term.draft.wire_bytes >= size_limit
     }
 }
 
@@ -90,7 +90,7 @@ impl Replicas {
         let (log, part) = (replica.log.shared_log()?, replica.log.take_part(id)?);
         let draft = &mut self.sharing.log(log).term.draft;
         if let Some(command) = part.entry.command() {
-            draft.size_bytes += command.size_bytes();
+            draft.wire_bytes += command.wire_bytes();
             draft.work_bytes += replica.records.work_bytes(command) + part_cost_bytes(&ctx.config);
         }
         draft.parts.push(part);
@@ -107,13 +107,13 @@ impl Replicas {
 
     fn propose_draft_if_full(&mut self, ctx: &Context, log: PartitionId) {
         let draft = &self.sharing.log(log).term.draft;
-        if draft.size_bytes + draft.work_bytes >= ctx.config.batch_bytes_max / ENTRIES_PER_MESSAGE {
+        if draft.wire_bytes + draft.work_bytes >= ctx.config.batch_bytes_max / ENTRIES_PER_MESSAGE {
             self.propose_draft(log);
         }
     }
 
     fn propose_draft(&mut self, log: PartitionId) {
-        let Draft { parts, size_bytes, work_bytes, awaited_by } =
+        let Draft { parts, wire_bytes, work_bytes, awaited_by } =
             core::mem::take(&mut self.sharing.log(log).term.draft);
         if !parts.is_empty()
             && let Some(shared) = self.propose_op(log, SharedOp::Parts(parts))
@@ -123,7 +123,7 @@ impl Replicas {
             for member in awaited_by {
                 shared.log.announce_to(member, index);
             }
-            self.sharing.log(log).term.on_proposed(index, size_bytes);
+            self.sharing.log(log).term.on_proposed(index, wire_bytes);
         }
     }
 

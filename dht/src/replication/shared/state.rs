@@ -102,14 +102,14 @@ pub(super) struct Term {
 }
 
 impl Term {
-    pub(super) fn on_proposed(&mut self, index: Index, size_bytes: usize) {
-        self.undecided.push_back((index, size_bytes));
-        self.undecided_bytes += size_bytes;
+    pub(super) fn on_proposed(&mut self, index: Index, wire_bytes: usize) {
+        self.undecided.push_back((index, wire_bytes));
+        self.undecided_bytes += wire_bytes;
     }
 
     pub(super) fn on_decided(&mut self, decided: Index) {
-        while let Some((_, size_bytes)) = self.undecided.pop_front_if(|(index, _)| *index <= decided) {
-            self.undecided_bytes -= size_bytes;
+        while let Some((_, wire_bytes)) = self.undecided.pop_front_if(|(index, _)| *index <= decided) {
+            self.undecided_bytes -= wire_bytes;
         }
     }
 }
@@ -118,7 +118,7 @@ impl Term {
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     pub(super) parts: Vec<Part<Command>>,
-    pub(super) size_bytes: usize,
+    pub(super) wire_bytes: usize,
     pub(super) work_bytes: usize,
     /// The members whose gateways wait for one of the parts.
     pub(super) awaited_by: SmallVec<NodeId, 2>,

@@ -246,8 +246,8 @@ impl Coordinator {
     /// Whether the values fit the memory that every call is charged for in `txn::quota`. Larger ones must not
     /// stay in memory after the reply, because the server counts a request's values only until then.
     fn has_small_values(&self) -> bool {
-        let size_bytes: usize = self.participants.iter().map(Participant::size_bytes).sum();
-        size_bytes + self.collection_bytes() <= CALL_VALUE_BYTES + STEP_VALUE_BYTES * self.participants.len()
+        let wire_bytes: usize = self.participants.iter().map(Participant::wire_bytes).sum();
+        wire_bytes + self.collection_bytes() <= CALL_VALUE_BYTES + STEP_VALUE_BYTES * self.participants.len()
     }
 
     /// Repeats the unanswered releases of a committed transaction. After an abort they are not repeated,

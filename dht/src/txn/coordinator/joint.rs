@@ -28,7 +28,7 @@ impl Coordinator {
             && !self.call.locks_decider
             && self.call.request.collection().is_none()
             && self.kind.repeated_id().is_none()
-            && self.participants.iter().map(Participant::size_bytes).sum::<usize>() <= JOINT_BYTES_MAX
+            && self.participants.iter().map(Participant::wire_bytes).sum::<usize>() <= JOINT_BYTES_MAX
     }
 
     pub(super) fn decide_jointly(&mut self) {

@@ -122,7 +122,7 @@ impl Coordinator {
 
     /// The lock requests of the next round, each with the index of its participant.
     fn next_lock_requests(&self) -> Operations {
-        let is_large = |participant: &Participant| participant.size_bytes() >= self.large_bytes_min;
+        let is_large = |participant: &Participant| participant.wire_bytes() >= self.large_bytes_min;
         // `seen` is the state in which the transaction has read a key, or `Any` if it has not read it.
         let has_read_keys = |participant: &Participant| {
             participant.keys.iter().any(|planned| planned.seen != ObservedState::Any)

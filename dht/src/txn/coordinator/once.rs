@@ -28,7 +28,7 @@ use store::transaction::once::{CollectionPart, Concluded, OnceTicket};
 impl Coordinator {
     /// The bytes that the conclusion carries besides the plain keys.
     pub(super) fn collection_bytes(&self) -> usize {
-        self.call.request.collection().map_or(0, CollectionPart::size_bytes)
+        self.call.request.collection().map_or(0, CollectionPart::wire_bytes)
     }
 
     /// Handles the result of a conclusion that also had a part in a collection.

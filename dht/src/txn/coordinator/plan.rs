@@ -49,8 +49,8 @@ pub(super) struct Participant {
 
 impl Participant {
     /// An upper bound of the encoded keys and values.
-    pub(super) fn size_bytes(&self) -> usize {
-        self.keys.iter().map(KeyAccess::size_bytes).sum()
+    pub(super) fn wire_bytes(&self) -> usize {
+        self.keys.iter().map(KeyAccess::wire_bytes).sum()
     }
 }
 
@@ -142,7 +142,7 @@ impl Coordinator {
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
         let entry_bytes = |participant: &Participant| {
             let collection_bytes = if participant.id == self.decider { self.collection_bytes() } else { 0 };
-            participant.size_bytes() + collection_bytes
+            participant.wire_bytes() + collection_bytes
         };
         let largest_bytes = self.participants.iter().map(entry_bytes).max().unwrap_or(0);
         match limits::check_action_size(largest_bytes, self.participant_bytes_max) {
@@ -225,7 +225,7 @@ fn access_of(change: &Change) -> Access {
         Access::Write(Intent::Put(value.clone()))
     } else if let Change::PutFor { value, condition: Condition::Always, ttl_ms } = change {
         Access::Write(Intent::PutFor(value.clone(), *ttl_ms))
-    } else if change.patch().is_some() || change.size_bytes() > EVALUATED_BYTES_MAX {
+    } else if change.patch().is_some() || change.value_bytes() > EVALUATED_BYTES_MAX {
         Access::Reserve
     } else {
         Access::Update(change.clone())

@@ -120,7 +120,7 @@ impl Definition {
     }
 
     /// Its size in memory.
-    pub fn size_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.route.len() + self.body.len()
     }
 

@@ -201,7 +201,7 @@ impl HostRegistry {
     }
 
     /// Its approximate size in memory.
-    pub fn size_bytes(&self) -> usize {
-        self.registry.size_bytes()
+    pub fn memory_bytes(&self) -> usize {
+        self.registry.memory_bytes()
     }
 }

@@ -39,7 +39,7 @@ impl Keyspace<'_> {
         params: &Params,
         authorize: impl Fn() -> Result<(), Diagnostic>,
     ) -> Result<Woken, Error> {
-        let _waiter = self.api.account().reserve_waiter(span.size_bytes())?;
+        let _waiter = self.api.account().reserve_waiter(span.wire_bytes())?;
         let deadline = Instant::now() + params.wait;
         let recheck = async {
             loop {

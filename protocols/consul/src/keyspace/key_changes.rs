@@ -29,7 +29,7 @@ pub(super) struct KeyChanges {
     pub(super) known_after: u64,
     pub(super) up_to: u64,
     by_key: BTreeMap<Key, u64>,
-    size_bytes: usize,
+    memory_bytes: usize,
 }
 
 /// Whether a change of this record can change a response. The start and the end of a lock delay do not.
@@ -51,13 +51,13 @@ impl KeyChanges {
     pub(super) fn note(&mut self, key: &Key, revision: u64) {
         // The key is copied, because it may share the memory of a large message.
         if revision > self.known_after && self.by_key.insert(Key::new(key.as_bytes()), revision).is_none() {
-            self.size_bytes += entry_bytes(key);
+            self.memory_bytes += entry_bytes(key);
         }
-        while self.size_bytes > BYTES_MAX {
+        while self.memory_bytes > BYTES_MAX {
             let mut revisions: Vec<u64> = self.by_key.values().copied().collect();
             self.known_after = *revisions.select_nth_unstable(self.by_key.len() / 2).1;
             self.by_key.retain(|_, revision| *revision > self.known_after);
-            self.size_bytes = self.by_key.keys().map(entry_bytes).sum();
+            self.memory_bytes = self.by_key.keys().map(entry_bytes).sum();
         }
     }
 
@@ -91,7 +91,7 @@ mod tests {
     fn a_forgotten_change_is_never_dated_too_early() {
         let (mut changes, key) = (KeyChanges::new(1), |revision: u64| Key::new(&revision.to_le_bytes()));
         (2..50_000).for_each(|revision| changes.note(&key(revision), revision));
-        assert!(changes.size_bytes <= BYTES_MAX && (2..45_000).contains(&changes.known_after));
+        assert!(changes.memory_bytes <= BYTES_MAX && (2..45_000).contains(&changes.known_after));
         for revision in 2..50_000 {
             assert_eq!(changes.of(&KeyRange::one(key(revision))), revision.max(changes.known_after));
         }

@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
                 Some(records) => records,
                 None => self.key(key).await?,
             };
-            self.keep(records.get(Kind::Value).map_or(0, CollectionItem::size_bytes)).await?;
+            self.keep(records.get(Kind::Value).map_or(0, CollectionItem::wire_bytes)).await?;
             all.push(records);
         }
         Ok(all)
@@ -301,7 +301,7 @@ impl<'a> Reader<'a> {
         while let Some(span) = rest {
             let chunk;
             (chunk, rest) = self.chunk(span, Projection::All, PAGE).await?;
-            self.keep(chunk.iter().map(|item| RECORD_OVERHEAD_BYTES + item.size_bytes()).sum()).await?;
+            self.keep(chunk.iter().map(|item| RECORD_OVERHEAD_BYTES + item.wire_bytes()).sum()).await?;
             items.extend(chunk);
         }
         Ok(items)

@@ -74,7 +74,7 @@ async fn check_space(
     check_record_size(record_bytes)?;
     let bytes_max = (REGISTRY_BYTES_MAX / 2).min(api.info().settings.core.memory_bytes_max / 8);
     let free_bytes =
-        (bytes_max + if is_update { bytes_max / 4 } else { 0 }).saturating_sub(registry.size_bytes());
+        (bytes_max + if is_update { bytes_max / 4 } else { 0 }).saturating_sub(registry.memory_bytes());
     // Maintenance mode is a change of health, but it adds a record, so memory still bounds it.
     if is_maintenance && free_bytes > 0 {
         return Ok(());

@@ -66,7 +66,7 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
         && bytes < PAGE_BYTES_MAX
         && let Some((_, instance)) = first.pop_first()
     {
-        bytes += instance.size_bytes();
+        bytes += instance.response_bytes();
         page.push(instance_json(&instance));
     }
     Ok(

@@ -724,11 +724,11 @@ impl AsRef<[u8]> for GrantedBytes {
 pub struct SharedGrant(FxHashMap<Tenant, Option<Bytes>>);
 
 impl SharedGrant {
-    /// Returns `events`, which count as `size_bytes` until their last clone is dropped. `None` if the tenant
-    /// has no room for them.
-    pub fn attach(&mut self, account: &Account, events: &Bytes, size_bytes: usize) -> Option<Bytes> {
+    /// Returns `events`, which count as `memory_bytes` until their last clone is dropped. `None` if the
+    /// tenant has no room for them.
+    pub fn attach(&mut self, account: &Account, events: &Bytes, memory_bytes: usize) -> Option<Bytes> {
         let tenant = account.0.state.lock().tenant;
-        let reserve = || Some(account.reserve(Class::Events, size_bytes).ok()?.attach_to(events.clone()));
+        let reserve = || Some(account.reserve(Class::Events, memory_bytes).ok()?.attach_to(events.clone()));
         self.0.entry(tenant).or_insert_with(reserve).clone()
     }
 }

@@ -89,17 +89,17 @@ pub(super) fn weight(request: &Request) -> usize {
 pub(super) fn request_bytes(request: &Request) -> usize {
     match request {
         Request::Get { key } => key.as_bytes().len(),
-        Request::Change { key, change } => key.as_bytes().len() + change.size_bytes(),
-        Request::Edit { edit, .. } => edit.size_bytes(),
-        Request::Query { query: Query::Page(range, _), .. } => range.span.size_bytes(),
-        Request::Keys(query) => query.size_bytes(),
-        Request::ScanKeys(scan) => scan.size_bytes(),
-        Request::ReadStale { target, .. } => target.size_bytes(),
+        Request::Change { key, change } => key.as_bytes().len() + change.value_bytes(),
+        Request::Edit { edit, .. } => edit.wire_bytes(),
+        Request::Query { query: Query::Page(range, _), .. } => range.span.wire_bytes(),
+        Request::Keys(query) => query.wire_bytes(),
+        Request::ScanKeys(scan) => scan.wire_bytes(),
+        Request::ReadStale { target, .. } => target.wire_bytes(),
         Request::Transact(transaction) => {
             let steps = transaction
                 .steps
                 .iter()
-                .map(|step| (&step.key, step.change.as_ref().map_or(0, Change::size_bytes)));
+                .map(|step| (&step.key, step.change.as_ref().map_or(0, Change::value_bytes)));
             let logged = transaction.log.entries.iter().map(|(key, entry)| {
                 (key, entry.write.iter().flatten().map(|value| value.as_bytes().len()).sum())
             });
@@ -107,7 +107,7 @@ pub(super) fn request_bytes(request: &Request) -> usize {
                 steps.chain(logged).map(|(key, bytes)| key.as_bytes().len() + bytes).sum();
             plain_bytes
                 + transaction.log.range_bytes()
-                + transaction.collection().map_or(0, |part| part.size_bytes())
+                + transaction.collection().map_or(0, |part| part.wire_bytes())
         }
         Request::Point(point) => {
             point.reserved_keys.iter().chain(&point.reserved_prefixes).map(|key| key.as_bytes().len()).sum()

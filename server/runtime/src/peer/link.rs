@@ -42,7 +42,7 @@ const ROTATION_DRAIN_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct HeldMessage {
     to: NodeId,
-    size_bytes: usize,
+    wire_bytes: usize,
     message: Message,
     attachment: Attachment,
 }
@@ -61,13 +61,13 @@ struct LinkState {
 impl LinkState {
     fn push(&mut self, next: HeldMessage, peers: &Peers) {
         if let Some(open) = self.open.as_mut().filter(|open| open.reaches(next.to)) {
-            return open.push(next.message, next.size_bytes, next.attachment);
+            return open.push(next.message, next.wire_bytes, next.attachment);
         }
-        self.held_bytes += next.size_bytes;
+        self.held_bytes += next.wire_bytes;
         self.held.push_back(next);
         let bytes_max = peers.options.queue_bytes_max;
-        while let Some(oldest) = self.held.pop_front_if(|m| self.held_bytes - m.size_bytes > bytes_max) {
-            self.held_bytes -= oldest.size_bytes;
+        while let Some(oldest) = self.held.pop_front_if(|m| self.held_bytes - m.wire_bytes > bytes_max) {
+            self.held_bytes -= oldest.wire_bytes;
         }
     }
 
@@ -98,11 +98,11 @@ impl Link {
         let has_bypassed = self.try_bypass(to, &message, trace, peers);
         let state = &mut *self.state.borrow_mut();
         if !has_bypassed {
-            let size_bytes = size_estimate(&message);
+            let wire_bytes = size_estimate(&message);
             let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
             let attachment =
-                Attachment { trace, _grant: is_relayed.then(|| peers.outbound.charge(size_bytes)) };
-            state.push(HeldMessage { to, size_bytes, message, attachment }, peers);
+                Attachment { trace, _grant: is_relayed.then(|| peers.outbound.charge(wire_bytes)) };
+            state.push(HeldMessage { to, wire_bytes, message, attachment }, peers);
             state.recount(peers);
         }
         !core::mem::replace(&mut state.is_staged, true)
@@ -171,7 +171,7 @@ impl Link {
             }
             keep
         });
-        state.held_bytes = state.held.iter().map(|i| i.size_bytes).sum();
+        state.held_bytes = state.held.iter().map(|i| i.wire_bytes).sum();
         state.recount(peers);
         gone
     }

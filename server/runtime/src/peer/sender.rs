@@ -67,19 +67,19 @@ pub(super) struct EncodedFrame {
 
 impl EncodeJob {
     fn is_large(&self) -> bool {
-        Class::by_size(self.batch.size_bytes) == Class::Large
+        Class::by_size(self.batch.wire_bytes) == Class::Large
     }
 
     /// Waits for memory, and encodes on another thread.
     pub(super) async fn run(self, peers: Arc<Peers>) -> EncodedFrame {
         let permit =
-            if self.is_large() { Some(peers.outbound.acquire(self.batch.size_bytes).await) } else { None };
+            if self.is_large() { Some(peers.outbound.acquire(self.batch.wire_bytes).await) } else { None };
         let account = peers.outbound.account.clone();
         offload::convert(&account, &Handle::current(), move || self.encode(&peers, permit)).await
     }
 
     fn encode(self, peers: &Peers, _permit: Option<FramePermit>) -> EncodedFrame {
-        let (class, mut frames) = (self.class, FrameBuffer::new(self.batch.size_bytes, self.has_checksums));
+        let (class, mut frames) = (self.class, FrameBuffer::new(self.batch.wire_bytes, self.has_checksums));
         for (message, attachment) in &self.batch.messages {
             peers.forwarded.record(message);
             frames.put(message, attachment.trace, peers, self.peer);
@@ -176,12 +176,12 @@ impl Sender {
         bypasses
     }
 
-    pub(super) fn push(&mut self, mut message: Message, size_bytes: usize, attachment: Attachment) {
+    pub(super) fn push(&mut self, mut message: Message, wire_bytes: usize, attachment: Attachment) {
         if !message.adapt_to(self.protocol) {
             return;
         }
         self.is_report_due = true;
-        if !self.queue.push(self.time(Instant::now()), message, size_bytes, attachment) {
+        if !self.queue.push(self.time(Instant::now()), message, wire_bytes, attachment) {
             debug!(peer = %self.peer, "dropped a message: the send queue is full, or has it already");
         }
     }
@@ -272,7 +272,7 @@ impl Sender {
         let batch =
             self.queue.begin(self.time(now), class).expect("an idle class has a turn only if it has a batch");
         let compresses = class == Class::Snapshot && now - self.full_at < COMPRESSES_FOR;
-        if class <= Class::Small || batch.size_bytes <= self.unsent_limit.bytes() / 2 && !compresses {
+        if class <= Class::Small || batch.wire_bytes <= self.unsent_limit.bytes() / 2 && !compresses {
             let before = self.frames.len();
             batch
                 .messages

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 #[derive(Default)]
 struct OutboundBatch {
     messages: Vec<(NodeRef, Message, Option<Trace>)>,
-    size_bytes: usize,
+    memory_bytes: usize,
 }
 
 enum TransportCommand {
@@ -60,15 +60,15 @@ impl PeerThread {
             // A node that stops waits for this batch too.
             self.peers.replace_waiting(0, 1);
         }
-        self.staged.size_bytes += size_of::<Message>() + size_estimate(&message);
+        self.staged.memory_bytes += size_of::<Message>() + size_estimate(&message);
         self.staged.messages.push((to, message, trace));
     }
 
     fn flush(&mut self) {
         if !self.staged.messages.is_empty() {
             let next =
-                OutboundBatch { messages: Vec::with_capacity(self.staged.messages.len()), size_bytes: 0 };
-            self.peers.from_core.add(self.staged.size_bytes);
+                OutboundBatch { messages: Vec::with_capacity(self.staged.messages.len()), memory_bytes: 0 };
+            self.peers.from_core.add(self.staged.memory_bytes);
             // This fails only while the node stops.
             _ = self.commands.send(TransportCommand::Send(core::mem::replace(&mut self.staged, next)));
         }
@@ -139,12 +139,12 @@ async fn run(
     while receive_all(&mut commands, &mut arrived).await {
         for command in arrived.drain(..) {
             match command {
-                TransportCommand::Send(OutboundBatch { messages, size_bytes }) => {
+                TransportCommand::Send(OutboundBatch { messages, memory_bytes }) => {
                     messages
                         .into_iter()
                         .for_each(|(to, message, trace)| transport.stage_traced(to, message, trace));
                     peers.replace_waiting(1, 0);
-                    peers.from_core.release(size_bytes);
+                    peers.from_core.release(memory_bytes);
                 }
                 TransportCommand::SetRing(ring) => transport.set_ring(ring),
             }

@@ -84,7 +84,7 @@ impl Api {
             offload::convert_if_large(self.account(), bytes, move || DeltaWriter::new(&header)).await;
         loop {
             let (changes, expiries, is_last) = page;
-            let bytes = changes.iter().map(BackupChange::size_bytes).sum();
+            let bytes = changes.iter().map(BackupChange::wire_bytes).sum();
             let written = offload::convert_if_large(self.account(), bytes, move || {
                 writer.write_expiring(&changes, &expiries).map(|()| writer)
             });

@@ -106,7 +106,7 @@ impl Api {
                 self.authorize_step(BackupRequest::BeginCollection { collection: name.clone() })?;
             }
             pending = if is_last { None } else { Some(next().await.map_err(closed)?) };
-            let bytes = entries.iter().map(BackupEntry::size_bytes).sum();
+            let bytes = entries.iter().map(BackupEntry::wire_bytes).sum();
             let written = offload::convert_if_large(self.account(), bytes, move || {
                 writer.write_expiring(&entries, &expiries).map(|()| writer)
             });

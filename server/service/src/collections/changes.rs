@@ -62,7 +62,7 @@ impl Collections {
             };
             for item in page.items {
                 if let Some(before) = missing.remove(&item.key) {
-                    bytes_left = bytes_left.saturating_sub(item.size_bytes());
+                    bytes_left = bytes_left.saturating_sub(item.wire_bytes());
                     *before = Some(item);
                 }
             }

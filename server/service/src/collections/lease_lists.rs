@@ -113,14 +113,14 @@ impl Collections {
     ) -> Result<QueryResult, CollectionError> {
         let first = lease.map_or(Query::LeasesAfter(None), |id| Query::LeaseKeysAfter(id, None));
         let mut list = self.query_once(collection, first).await?;
-        let (mut bytes, mut grant) = (list.size_bytes(), self.account().grant(Class::Responses));
+        let (mut bytes, mut grant) = (list.wire_bytes(), self.account().grant(Class::Responses));
         while let Some(query) = next_query(&list, lease) {
             if bytes > RANGE_BYTES_MAX {
                 return Err(StoreError::TooLarge.into());
             }
             grant.resize(bytes).map_err(HandleError::over_budget)?;
             let page = self.query_once(collection, query).await?;
-            bytes += page.size_bytes();
+            bytes += page.wire_bytes();
             if !append(&mut list.data, page.data) {
                 break;
             }

@@ -1,6 +1,6 @@
 //! Paged key listing for callers that do not need the total count.
 
-use super::range::{LARGE_BYTES, count_fitting, size_bytes};
+use super::range::{LARGE_BYTES, count_fitting, wire_bytes};
 use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX, page_of};
 use messages::collections::Query;
 use runtime::budget::{Class, Work};
@@ -69,7 +69,7 @@ impl Collections {
             }
             listed.revision = next.revision;
             listed.count += page.count;
-            bytes += size_bytes(&page.items);
+            bytes += wire_bytes(&page.items);
             listed.items.extend(page.items);
             let limit = match page_bytes_max.filter(|max| bytes > *max) {
                 Some(max) => limit.min(u64::try_from(count_fitting(&listed.items, max)).unwrap_or(u64::MAX)),

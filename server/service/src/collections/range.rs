@@ -32,8 +32,8 @@ pub(super) struct SizeLimits {
     pub(super) unlimited_bytes: usize,
 }
 
-pub(super) fn size_bytes(items: &[CollectionItem]) -> usize {
-    items.iter().map(CollectionItem::size_bytes).sum()
+pub(super) fn wire_bytes(items: &[CollectionItem]) -> usize {
+    items.iter().map(CollectionItem::wire_bytes).sum()
 }
 
 /// How many of the first items fit into `bytes_max`. The first one always does, so that a paging client makes
@@ -41,7 +41,7 @@ pub(super) fn size_bytes(items: &[CollectionItem]) -> usize {
 pub(super) fn count_fitting(items: &[CollectionItem], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fits = |item: &&CollectionItem| {
-        bytes += item.size_bytes();
+        bytes += item.wire_bytes();
         bytes <= bytes_max
     };
     items.iter().take_while(fits).count().max(1)
@@ -113,7 +113,7 @@ impl Collections {
         let revision = if range.revision == 0 { all.revision } else { range.revision };
         let mut next = RangeQuery { revision, ..range.clone() };
         let mut limit = usize::try_from(range.limit).unwrap_or(usize::MAX);
-        let (mut bytes, mut slot) = (size_bytes(&all.items), None);
+        let (mut bytes, mut slot) = (wire_bytes(&all.items), None);
         let mut grant = self.account().grant(Class::Responses);
         loop {
             if limit == 0 && bytes > limits.unlimited_bytes {
@@ -125,7 +125,7 @@ impl Collections {
                 // dropped here.
                 limit = limit.min(count_fitting(&all.items, limits.page_bytes));
                 all.items.truncate(limit);
-                bytes = size_bytes(&all.items);
+                bytes = wire_bytes(&all.items);
             }
             let Some(from) = all.next.take() else { return Ok(range.sort_and_limit(all)) };
             grant.resize(bytes).map_err(HandleError::over_budget)?;
@@ -141,7 +141,7 @@ impl Collections {
                 }
             }
             let page = self.page(collection, &next).await?;
-            bytes += size_bytes(&page.items);
+            bytes += wire_bytes(&page.items);
             all.append(page);
         }
     }
@@ -180,7 +180,7 @@ impl Collections {
             let at = if range.revision == 0 { revision } else { range.revision };
             let ranged =
                 self.pages(collection, &RangeQuery { revision: at, ..range.clone() }, None, limits).await?;
-            let bytes = size_bytes(&ranged.items);
+            let bytes = wire_bytes(&ranged.items);
             read_bytes += bytes;
             limits.page_bytes = limits.page_bytes.saturating_sub(bytes);
             limits.unlimited_bytes = limits.unlimited_bytes.saturating_sub(bytes);

@@ -45,7 +45,7 @@ struct Mailbox {
 impl WatchListener for Mailbox {
     fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
         let buffer = &mut *self.buffer.lock();
-        let bytes = revision.size_bytes();
+        let bytes = revision.wire_bytes();
         let is_full = buffer.revisions.len() >= BUFFERED_REVISIONS_MAX
             || !buffer.revisions.is_empty() && buffer.bytes + bytes > BUFFERED_BYTES_MAX;
         let attach =
@@ -174,7 +174,7 @@ impl Watch {
         self.check_permission()?;
         let read = self.collections.history(&self.name, self.cursor.after(), self.include_previous).await?;
         let revisions: Vec<_> = read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
-        let bytes = revisions.iter().map(RevisionEvents::size_bytes).sum();
+        let bytes = revisions.iter().map(RevisionEvents::wire_bytes).sum();
         let account = &self.mailbox.account;
         let grant = account
             .with_room(|| account.reserve(Class::Events, bytes))

@@ -72,7 +72,7 @@ fn growth_bytes(registry: &Registry, txn: &Txn) -> usize {
             record_bytes(key, value)
         }
         Op::Update(update) => {
-            update.key.as_bytes().len() + update.change.size_bytes() + update.change.amplification_bytes()
+            update.key.as_bytes().len() + update.change.value_bytes() + update.change.amplification_bytes()
         }
         Op::Txn(nested) => growth_bytes(registry, nested),
         Op::Put(_) | Op::Delete { .. } | Op::Range(_) => 0,

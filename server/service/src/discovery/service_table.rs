@@ -47,12 +47,12 @@ impl Entry {
         let texts = [key, key, name, &details.check]
             .into_iter()
             .chain(details.tags.iter().chain(meta).map(String::as_str));
-        let size_bytes = INSTANCE_BYTES + texts.map(|text| TEXT_BYTES + text.len()).sum::<usize>();
+        let memory_bytes = INSTANCE_BYTES + texts.map(|text| TEXT_BYTES + text.len()).sum::<usize>();
         Entry {
             key: key.to_owned(),
             service: name.to_owned(),
             address,
-            stored: Stored::new(details, item, size_bytes),
+            stored: Stored::new(details, item, memory_bytes),
         }
     }
 
@@ -65,7 +65,7 @@ impl Entry {
 #[derive(Clone, Debug, Default)]
 pub struct Service {
     index: u64,
-    pub(super) size_bytes: usize,
+    pub(super) memory_bytes: usize,
     /// By address and key: two keys can spell the same IPv6 address.
     instances: RedBlackTreeMapSync<(SocketAddr, String), Arc<Entry>>,
 }
@@ -102,7 +102,7 @@ pub struct ServiceTable {
     copies: RedBlackTreeMapSync<String, Entry>,
     copies_bytes: usize,
     bytes_max: usize,
-    size_bytes: usize,
+    memory_bytes: usize,
     /// The services that lack an instance.
     incomplete: RedBlackTreeSetSync<String>,
 }
@@ -122,7 +122,7 @@ impl ServiceTable {
             copies: RedBlackTreeMapSync::new_sync(),
             copies_bytes: 0,
             bytes_max,
-            size_bytes: 0,
+            memory_bytes: 0,
             incomplete: RedBlackTreeSetSync::new_sync(),
         }
     }
@@ -133,8 +133,8 @@ impl ServiceTable {
     }
 
     /// The approximate size of its instances.
-    pub fn size_bytes(&self) -> usize {
-        self.size_bytes
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Whether every instance has fitted.
@@ -191,11 +191,11 @@ impl ServiceTable {
 
     fn replace_copy(&mut self, key: &str, copy: Option<Entry>) {
         if let Some(old) = self.copies.get(key) {
-            self.copies_bytes -= old.stored.size_bytes;
+            self.copies_bytes -= old.stored.memory_bytes;
             self.copies.remove_mut(key);
         }
         if let Some(copy) = copy.filter(|_| self.copies_bytes < COPIES_BYTES_MAX) {
-            self.copies_bytes += copy.stored.size_bytes;
+            self.copies_bytes += copy.stored.memory_bytes;
             self.copies.insert_mut(key.to_owned(), copy);
         }
     }
@@ -218,8 +218,8 @@ impl ServiceTable {
         let (position, ip_position) = ((address, key.to_owned()), (address.ip(), key.to_owned()));
         let mut service = self.service(name).cloned().unwrap_or_default();
         if let Some(old) = service.instances.get(&position) {
-            service.size_bytes -= old.stored.size_bytes;
-            self.size_bytes -= old.stored.size_bytes;
+            service.memory_bytes -= old.stored.memory_bytes;
+            self.memory_bytes -= old.stored.memory_bytes;
             self.one_per_tags.set((name, &old.stored.record.tags), key, None);
             self.one_per_ip.set(address.ip(), key, None);
             service.instances.remove_mut(&position);
@@ -230,9 +230,10 @@ impl ServiceTable {
         (service.index, self.changed_at) = (self.revision, self.revision);
         self.node_changes.note(&address.ip().to_string(), self.revision);
         if let Some(entry) = new.map(Arc::new) {
-            let [own, total] = [service.size_bytes, self.size_bytes].map(|sum| sum + entry.stored.size_bytes);
+            let [own, total] =
+                [service.memory_bytes, self.memory_bytes].map(|sum| sum + entry.stored.memory_bytes);
             if total <= self.bytes_max || total + own <= self.bytes_max + self.bytes_max / 2 {
-                (service.size_bytes, self.size_bytes) = (own, total);
+                (service.memory_bytes, self.memory_bytes) = (own, total);
                 self.one_per_tags.set((name, &entry.stored.record.tags), key, Some(&entry));
                 self.one_per_ip.set(address.ip(), key, Some(&entry));
                 self.by_ip.insert_mut(ip_position, Arc::clone(&entry));

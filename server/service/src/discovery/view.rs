@@ -81,11 +81,11 @@ impl View {
     }
 
     /// The approximate size of a service's instances, or without a name, of all.
-    pub fn size_bytes(&self, name: Option<&str>) -> usize {
-        let Some(name) = name else { return self.entries.size_bytes() + self.registry.size_bytes() };
+    pub fn response_bytes(&self, name: Option<&str>) -> usize {
+        let Some(name) = name else { return self.entries.memory_bytes() + self.registry.memory_bytes() };
         let lowercase = name.to_ascii_lowercase();
-        self.entries.service(self.stored_name(name, &lowercase)).map_or(0, |service| service.size_bytes)
-            + self.registry.instances_of(&lowercase).map(|i| i.size_bytes()).sum::<usize>()
+        self.entries.service(self.stored_name(name, &lowercase)).map_or(0, |service| service.memory_bytes)
+            + self.registry.instances_of(&lowercase).map(|i| i.response_bytes()).sum::<usize>()
     }
 
     /// The names of all services.

@@ -212,10 +212,10 @@ impl ChangeWatcher {
     /// transactions.
     fn positions_bytes(&self) -> usize {
         let progress_bytes: usize =
-            self.position.progress.values().map(|progress| progress.size_bytes()).sum();
+            self.position.progress.values().map(|progress| progress.wire_bytes()).sum();
         3 * size_of_val(&self.position.indexes[..])
             + 8 * progress_bytes
-            + self.whole.as_deref().map_or(0, Whole::size_bytes)
+            + self.whole.as_deref().map_or(0, Whole::memory_bytes)
     }
 
     /// The batch that tells a client that the watch has started.
@@ -256,7 +256,7 @@ impl ChangeWatcher {
             None => watch_token::encode(&self.position, self.scope, prefixes, self.watch.share),
         };
         if let Some(whole) = whole {
-            self.open.record_assembly(whole.assembly.is_consistent, whole.size_bytes());
+            self.open.record_assembly(whole.assembly.is_consistent, whole.memory_bytes());
         }
         ChangeBatch {
             events,
@@ -321,7 +321,7 @@ impl ChangeWatcher {
 }
 
 fn events_bytes(events: &[(PartitionId, WatchEvent)]) -> usize {
-    events.iter().map(|(_, event)| size_of::<DeliveredEvent>() + event.size_bytes()).sum()
+    events.iter().map(|(_, event)| size_of::<DeliveredEvent>() + event.wire_bytes()).sum()
 }
 
 /// Removes the values of the `unmatched` events, or the events themselves if they belong to a listing.

@@ -69,7 +69,7 @@ impl KeyEvents {
         self.encodings.as_ref().map(|[tree, stored]| if form == ValueForm::Tree { tree } else { stored })
     }
 
-    fn size_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         self.memory.iter().map(Grant::bytes).sum()
     }
 }
@@ -160,7 +160,7 @@ impl KeyCursors {
         }
         // It may outlast this watcher. Each has reserved as much for a position, and the poll for the unread
         // keys.
-        let _memory = Account::of_node(api.account().budget()).force(Class::Events, progress.size_bytes());
+        let _memory = Account::of_node(api.account().budget()).force(Class::Events, progress.memory_bytes());
         let (token, next) = Default::default();
         let cursor =
             Arc::new(Cursor { all: Arc::clone(all), progress, token, reads_max, next, kept_bytes, _memory });
@@ -251,7 +251,8 @@ impl Cursor {
         {
             (progress.position, progress.unread) = (position, VecDeque::new());
         }
-        let kept_bytes = self.kept_bytes + STEP_BYTES_MIN.max(events.size_bytes() + progress.size_bytes());
+        let kept_bytes =
+            self.kept_bytes + STEP_BYTES_MIN.max(events.memory_bytes() + progress.memory_bytes());
         let fits = kept_bytes <= KEPT_BYTES_MAX;
         let (cursor, is_new) =
             KeyCursors::find_or_add(api, progress, reads_max, if fits { kept_bytes } else { 0 });
@@ -269,7 +270,7 @@ impl Progress {
         (Arc::clone(&self.prefixes), self.position.indexes.iter().copied().fold(0, u64::wrapping_add))
     }
 
-    fn size_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         let positions = 1 + usize::from(self.next_position.is_some());
         positions * size_of_val(&self.position.indexes[..])
             + self.unread.capacity() * size_of::<(PartitionId, Key)>()

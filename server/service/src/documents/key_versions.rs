@@ -60,7 +60,7 @@ impl Api {
             // A compaction between two pages may have cut the last summary short.
             all.summaries.retain(|summary| summary.revision >= page.compacted);
             all.compacted = page.compacted;
-            let is_large = all.summaries.len() > 1 && all.size_bytes() >= PAGE_BYTES_MAX;
+            let is_large = all.summaries.len() > 1 && all.wire_bytes() >= PAGE_BYTES_MAX;
             if all.summaries.len() > limit || is_large {
                 all.summaries.truncate(limit.min(all.summaries.len() - 1));
                 return Ok((all, true));

@@ -59,7 +59,7 @@ struct PrefixMove<'a> {
 struct Renamed {
     /// The puts of their new names.
     puts: Vec<Put>,
-    size_bytes: usize,
+    wire_bytes: usize,
     /// Whether further keys have the prefix.
     has_more: bool,
     revision: u64,
@@ -176,7 +176,7 @@ impl PrefixMove<'_> {
 
     async fn read_source(&self) -> Result<Renamed, ApiError> {
         let memory = self.api.account().grant(Class::Requests);
-        let mut renamed = Renamed { puts: Vec::new(), size_bytes: 0, has_more: false, revision: 0, memory };
+        let mut renamed = Renamed { puts: Vec::new(), wire_bytes: 0, has_more: false, revision: 0, memory };
         let mut range = RangeQuery::of(KeyRange::prefix(self.from.as_bytes()));
         loop {
             let page =
@@ -185,7 +185,7 @@ impl PrefixMove<'_> {
                 (range.revision, renamed.revision) = (page.revision, page.revision);
             }
             for item in page.items {
-                if self.in_parts && (renamed.puts.len() >= PART_KEYS || renamed.size_bytes >= PART_BYTES) {
+                if self.in_parts && (renamed.puts.len() >= PART_KEYS || renamed.wire_bytes >= PART_BYTES) {
                     return Ok(Renamed { has_more: true, ..renamed });
                 }
                 match self.rename(item, &mut renamed) {
@@ -204,10 +204,10 @@ impl PrefixMove<'_> {
     fn rename(&self, item: CollectionItem, renamed: &mut Renamed) -> Result<(), ApiError> {
         let name = item.key.as_bytes().get(self.from.len()..).unwrap_or_default();
         let value_bytes = item.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        renamed.size_bytes += PUT_BYTES + self.to.len() + name.len() + value_bytes;
+        renamed.wire_bytes += PUT_BYTES + self.to.len() + name.len() + value_bytes;
         let keys = renamed.puts.len() + 1;
-        self.check_size(keys, renamed.size_bytes)?;
-        let memory_bytes = COPIES * (renamed.size_bytes + size_of::<Op>() * keys);
+        self.check_size(keys, renamed.wire_bytes)?;
+        let memory_bytes = COPIES * (renamed.wire_bytes + size_of::<Op>() * keys);
         if memory_bytes > renamed.memory.bytes().max(Class::Requests.free_bytes()) {
             renamed.memory.resize(memory_bytes + memory_bytes.min(MEMORY_STEP_BYTES))?;
         }
@@ -220,12 +220,12 @@ impl PrefixMove<'_> {
         Ok(())
     }
 
-    fn check_size(&self, keys: usize, size_bytes: usize) -> Result<(), ApiError> {
+    fn check_size(&self, keys: usize, wire_bytes: usize) -> Result<(), ApiError> {
         // The bounds of the guards and of the deletion repeat the prefixes.
         let names_bytes = self.collection.as_bytes().len() + 4 * (self.from.len() + self.to.len());
         let bytes_max =
             self.api.info().settings.core.payload_bytes_max().saturating_sub(COMMIT_BYTES + names_bytes);
-        if keys <= KEYS_MAX && size_bytes <= bytes_max {
+        if keys <= KEYS_MAX && wire_bytes <= bytes_max {
             return Ok(());
         }
         let cause = if keys > KEYS_MAX {

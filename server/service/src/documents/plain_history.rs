@@ -35,7 +35,7 @@ impl Api {
             let HistoryAnswer::Key(partition, Some(mut found)) = *answer else {
                 return Err(no_history(Scope::Keys, &query.key).into());
             };
-            let bytes: usize = found.events.iter().map(|(event, _)| event.size_bytes()).sum();
+            let bytes: usize = found.events.iter().map(|(event, _)| event.memory_bytes()).sum();
             query.events_max = query.events_max.saturating_sub(found.events.len());
             query.bytes_max = query.bytes_max.saturating_sub(bytes);
             events.append(&mut found.events);

@@ -182,7 +182,7 @@ impl Api {
                 }
                 let (mut new, growth) = change.merge(events);
                 let bytes = new.iter().map(|e| {
-                    e.size_bytes() + COPIES * (size_of::<KeyEvent>() + e.current.key.as_bytes().len())
+                    e.wire_bytes() + COPIES * (size_of::<KeyEvent>() + e.current.key.as_bytes().len())
                 });
                 let bytes = memory.bytes().saturating_add_signed(growth) + bytes.sum::<usize>();
                 memory.resize(bytes)?;

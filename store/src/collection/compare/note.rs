@@ -52,7 +52,7 @@ impl CompareNote {
         list.push(compare.clone());
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(super) fn value_bytes(&self) -> usize {
         self.rest.as_ref().map_or(0, |key| key.as_bytes().len())
     }
 }

@@ -66,7 +66,7 @@ impl Records {
             // The key as the lock's write leaves it, which is `None` for a deletion. It replaces the key's
             // saved state.
             let entry = pin.resolve(&position, &[lock.tx]);
-            pin.saved_bytes += entry.as_ref().map_or(0, BackupEntry::size_bytes);
+            pin.saved_bytes += entry.as_ref().map_or(0, BackupEntry::wire_bytes);
             pin.saved.insert(position, entry);
         }
         pin.locks.clear();

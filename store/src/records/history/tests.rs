@@ -168,7 +168,7 @@ fn one_entry_can_expire_a_key_and_write_it_again_and_a_trim_keeps_both_or_neithe
     log.execute(conclude(Some(tx(1)), None, "a/k", Access::Write(Intent::Put(Value::int(2)))));
     let concluded = log.index;
     assert_eq!(causes(&log, "a/")[1..], [(Cause::Expiry, None), (Cause::Transaction(Some(tx(1))), int(2))]);
-    let first_two: usize = events(&log, "a/")[..2].iter().map(Event::size_bytes).sum();
+    let first_two: usize = events(&log, "a/")[..2].iter().map(Event::memory_bytes).sum();
     assert_eq!(queue(&log, "a/").trim_point(first_two), Some(concluded));
     trim(&mut log, "a/", concluded);
     assert!(queue(&log, "a/").is_empty());
@@ -212,7 +212,7 @@ fn a_long_queue_is_searched_and_trimmed_at_every_place() {
                 (index > floor).then_some(index)
             );
         }
-        assert_eq!(queue.bytes(), events(&log, "a/").iter().map(Event::size_bytes).sum::<usize>());
+        assert_eq!(queue.bytes(), events(&log, "a/").iter().map(Event::memory_bytes).sum::<usize>());
     }
     assert!(log.records.history_bytes() == 0 && log.records.bytes() < full_bytes / 10);
     assert!(!log.records.is_settled(), "large trims are freed in slices");
@@ -420,9 +420,9 @@ fn a_snapshot_streams_the_events_in_bounded_chunks_and_a_missing_run_is_a_violat
     for chunk in &chunks {
         let encoded = postcard::to_vec(chunk).unwrap().len();
         assert!(
-            encoded <= chunk.size_bytes() && chunk.size_bytes() < 2500,
+            encoded <= chunk.wire_bytes() && chunk.wire_bytes() < 2500,
             "{encoded} {}",
-            chunk.size_bytes()
+            chunk.wire_bytes()
         );
     }
     let receive = |chunks: Vec<crate::SnapshotChunk>| {

@@ -66,11 +66,11 @@ impl LimitedConnection {
             let slot = &mut self.under_way[class.index()];
             let batch = slot.get_or_insert_with(|| {
                 let batch = self.queue.begin(now, class).expect("a class has a turn only if it has a batch");
-                let size_bytes =
+                let wire_bytes =
                     batch.messages.iter().map(|m| MESSAGE_HEADER_BYTES + encoded_bytes(&m.0)).sum();
-                MessageBatch { size_bytes, ..batch }
+                MessageBatch { wire_bytes, ..batch }
             });
-            let (mut bytes, mut crossed_at) = (batch.size_bytes, now);
+            let (mut bytes, mut crossed_at) = (batch.wire_bytes, now);
             if let Some(b) = &mut bottleneck {
                 if class > Class::Small {
                     bytes = bytes.min(b.bytes_per_second / FRAGMENTS_PER_SECOND);
@@ -79,11 +79,11 @@ impl LimitedConnection {
                     + Duration::from_micros(to_u64(bytes * 1_000_000 / b.bytes_per_second));
                 crossed_at = b.busy_until;
             }
-            batch.size_bytes -= bytes;
+            batch.wire_bytes -= bytes;
             written_bytes += bytes;
-            self.queue.advance(now, class, bytes, batch.size_bytes);
+            self.queue.advance(now, class, bytes, batch.wire_bytes);
             let lane = batch.lane;
-            let messages = slot.take_if(|b| b.size_bytes == 0).map_or_else(Vec::new, |b| b.messages);
+            let messages = slot.take_if(|b| b.wire_bytes == 0).map_or_else(Vec::new, |b| b.messages);
             self.buffer.push_back(BufferedFragment { crossed_at, lane, messages });
         }
         written_bytes
@@ -137,8 +137,8 @@ impl<M: Machine> Cluster<M> {
             connections
                 .insert((from, to), LimitedConnection { serial, queue, under_way, buffer, next_step: None });
         }
-        let size_bytes = size_estimate(&message);
-        connections.get_mut(&(from, to))?.queue.push(self.now, message, size_bytes, ());
+        let wire_bytes = size_estimate(&message);
+        connections.get_mut(&(from, to))?.queue.push(self.now, message, wire_bytes, ());
         self.schedule_link(from, to, self.now);
         None
     }

@@ -20,8 +20,8 @@ fn reply(operation: u64) -> Message {
 /// A queue with these messages of these sizes, each with its index as the attachment.
 fn filled(messages: impl IntoIterator<Item = (Message, usize)>) -> SendQueue<usize> {
     let mut queue = queue();
-    for (i, (message, size_bytes)) in messages.into_iter().enumerate() {
-        assert!(queue.push(Time(0), message, size_bytes, i));
+    for (i, (message, wire_bytes)) in messages.into_iter().enumerate() {
+        assert!(queue.push(Time(0), message, wire_bytes, i));
     }
     queue
 }
@@ -33,10 +33,10 @@ fn drain(queue: &mut SendQueue<usize>, now: Time) -> Vec<(usize, usize)> {
     let mut under_way = PerClass::<Option<MessageBatch<usize>>>::default();
     while let Some(class) = queue.next_class(|_| true) {
         let batch = under_way[class.index()].get_or_insert_with(|| queue.begin(now, class).expect("a batch"));
-        let sent = batch.size_bytes.min(FRAGMENT_BYTES);
-        (total, batch.size_bytes) = (total + sent, batch.size_bytes - sent);
-        queue.advance(now, class, sent, batch.size_bytes);
-        let complete = under_way[class.index()].take_if(|b| b.size_bytes == 0);
+        let sent = batch.wire_bytes.min(FRAGMENT_BYTES);
+        (total, batch.wire_bytes) = (total + sent, batch.wire_bytes - sent);
+        queue.advance(now, class, sent, batch.wire_bytes);
+        let complete = under_way[class.index()].take_if(|b| b.wire_bytes == 0);
         arrived.extend(complete.into_iter().flat_map(|b| b.messages).map(|m| (m.1, total)));
     }
     assert!(queue.is_empty() && queue.lanes.is_empty() && queue.report(0) == LinkReport::default());

@@ -218,7 +218,7 @@ impl<'a> Stage<'a> {
     }
 
     fn push(&mut self, change: StagedChange) -> Result<(), Diagnostic> {
-        self.batch_bytes += change.size_bytes().max(CHANGE_BYTES_MIN);
+        self.batch_bytes += change.wire_bytes().max(CHANGE_BYTES_MIN);
         self.batch.push(change);
         if self.batch_bytes >= BATCH_BYTES { self.send(SENT_BATCHES_MAX) } else { Ok(()) }
     }

@@ -49,8 +49,8 @@ impl Whole {
         }
     }
 
-    pub(super) fn size_bytes(&self) -> usize {
-        self.assembler.size_bytes() + self.taken.as_ref().map_or(0, |taken| events_bytes(&taken.events))
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.assembler.memory_bytes() + self.taken.as_ref().map_or(0, |taken| events_bytes(&taken.events))
     }
 }
 

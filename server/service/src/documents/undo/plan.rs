@@ -100,7 +100,7 @@ pub(super) fn value_bytes(item: &CollectionItem) -> usize {
 }
 
 impl Step {
-    fn size_bytes(&self) -> usize {
+    fn wire_bytes(&self) -> usize {
         STEP_BYTES
             + 2 * self.event.current.key.as_bytes().len()
             + self.event.previous.as_ref().map_or(0, value_bytes)
@@ -215,7 +215,7 @@ impl Plan {
     /// that many keys.
     pub(super) fn part_bytes(&self, edit_bytes_max: usize) -> usize {
         let has_few_keys = ring::to_u64(self.pending.len()) < KEYS_MAX;
-        if has_few_keys && self.pending().map(Step::size_bytes).sum::<usize>() <= edit_bytes_max {
+        if has_few_keys && self.pending().map(Step::wire_bytes).sum::<usize>() <= edit_bytes_max {
             usize::MAX
         } else {
             PART_BYTES
@@ -234,7 +234,7 @@ impl Plan {
     /// A small remainder joins the edit before it, because a collection that was at its quota would refuse a
     /// further edit.
     pub(super) fn next_part(&self, part_bytes: usize) -> Option<Part> {
-        let all_bytes: usize = self.pending().map(Step::size_bytes).sum();
+        let all_bytes: usize = self.pending().map(Step::wire_bytes).sum();
         let (mut part, mut bytes, mut last_owner) = (Part::new(), 0, None);
         for (record, &place) in &self.pending {
             let is_same_key = last_owner.replace(self.owner(record)) == last_owner;
@@ -243,7 +243,7 @@ impl Plan {
                 None if bytes.min(all_bytes - bytes) >= part_bytes => break,
                 None => part.push(vec![place]),
             }
-            bytes += self.steps[place].size_bytes();
+            bytes += self.steps[place].wire_bytes();
         }
         // The check for overlapping writes takes quadratic time if puts follow deletions.
         part.sort_by_key(|places| places.iter().all(|place| self.steps[*place].event.previous.is_none()));

@@ -68,7 +68,7 @@ pub(super) async fn add_previous(
         let mut bytes = memory.bytes();
         for item in node.page(name, &range).await?.items {
             if let Some(previous) = missing.remove(&item.key) {
-                bytes += previous.insert(item).size_bytes();
+                bytes += previous.insert(item).wire_bytes();
             }
         }
         memory.resize(bytes).map_err(HandleError::over_budget)?;

@@ -120,7 +120,7 @@ fn check_queues(records: &Records, recorded: &[Event]) {
             assert!(kept.eq(covered().filter(|e| e.key == name && e.index > floor)), "{name:?}");
             assert!(queue.after_for(floor - 1, &prefixes).is_err());
         }
-        assert_eq!(queue.bytes(), queue.back_from(Index::MAX).map(Event::size_bytes).sum::<usize>());
+        assert_eq!(queue.bytes(), queue.back_from(Index::MAX).map(Event::memory_bytes).sum::<usize>());
     }
 }
 

@@ -59,7 +59,7 @@ impl<M: Machine> Run<M> {
             let config = self.settings.topology.config_at(p.me.addr, &self.settings.config);
             // A durable follower applies its entries only when it learns that they are decided.
             let undecided = p.machine.partitions().flat_map(|p| p.log.undecided());
-            let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
+            let undecided_bytes: usize = undecided.map(|(_, entry)| entry.wire_bytes()).sum();
             let used_bytes = p.machine.memory_usage().live_bytes + undecided_bytes + more_bytes;
             used_bytes > config.memory_bytes_max / 100 * percent
         })

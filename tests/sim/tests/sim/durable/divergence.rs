@@ -109,7 +109,7 @@ fn a_report_of_much_damage_is_bounded_and_says_so() {
     corrupt(&mut h, 2, "marker");
     verify(&mut h, 1);
     let [report] = &reports(&mut h, 3)[..] else { panic!("there is not one report") };
-    assert!(!report.is_complete && report.items.len() > 4 && report.size_bytes() < 65 << 10);
+    assert!(!report.is_complete && report.items.len() > 4 && report.wire_bytes() < 65 << 10);
     assert!(report.items[0].states.iter().flatten().all(|s| s.value.is_none() && s.value_bytes > 20_000));
     assert_repaired(&mut h, 3);
 }

@@ -676,7 +676,7 @@ fn a_shared_log_that_decides_nothing_stays_short_and_is_rarely_written_again() {
         h.advance_ms(2);
     }
     let undecided = shared(&h, a).expect("it has the log").log.undecided();
-    let undecided_bytes: usize = undecided.map(|(_, entry)| entry.size_bytes()).sum();
+    let undecided_bytes: usize = undecided.map(|(_, entry)| entry.wire_bytes()).sum();
     let limit = config().undecided_bytes_max;
     assert!((limit..limit * 3 / 2).contains(&undecided_bytes), "{undecided_bytes} bytes");
     let written = bases(&mut h) - before;

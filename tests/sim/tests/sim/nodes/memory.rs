@@ -308,7 +308,7 @@ fn large_responses_do_not_stay_in_idle_client_sessions() {
     h.advance_ms(1000);
     let partitions = h.cluster.processes().flat_map(|p| p.machine.partitions());
     let cached: usize =
-        partitions.flat_map(|p| p.records.sessions().iter()).map(|(_, t)| t.size_bytes()).sum();
+        partitions.flat_map(|p| p.records.sessions().iter()).map(|(_, t)| t.wire_bytes()).sum();
     assert_eq!(cached, 0);
 }
 

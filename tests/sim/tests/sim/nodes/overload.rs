@@ -43,7 +43,7 @@ fn append() -> Request {
 }
 
 fn undecided_bytes(h: &Hosts, host: u16) -> usize {
-    h.log(host).undecided().map(|(_, entry)| entry.size_bytes()).sum()
+    h.log(host).undecided().map(|(_, entry)| entry.wire_bytes()).sum()
 }
 
 fn assert_all_applied(h: &mut Hosts, pending: Vec<RequestId>) {
