@@ -142,9 +142,11 @@ impl Core for DhtNode {
     fn ring_level(&self) -> Option<Level> {
         match self.ctx.phase {
             // A node on `Probation` has founded a ring, but may still be called back into its former one. A
-            // `Held` node is a member that waits for the ring's level to be raised.
+            // node in `LevelWait` is a member that waits for the ring's level to be raised.
             Phase::Idle | Phase::Joining | Phase::Probation => None,
-            Phase::Held | Phase::Member | Phase::Leaving | Phase::Left => Some(self.ctx.peers.feature_level),
+            Phase::LevelWait | Phase::Member | Phase::Leaving | Phase::Left => {
+                Some(self.ctx.peers.feature_level)
+            }
         }
     }
 

@@ -124,9 +124,10 @@ impl WalWriter {
         self.add_replica_changes(journal, replicas, node.is_some());
         let has_changes = !journal.records.is_empty() || node.is_some();
         let records_before_checkpoints = journal.records.len();
-        // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no
-        // checkpoint meanwhile, because the release that wrote its directory may be unable to read one.
-        if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
+        // In `Phase::LevelWait`, an upgraded node waits until its ring allows this release's formats. It
+        // writes no checkpoint meanwhile, because the release that wrote its directory may be unable to read
+        // one.
+        if !ctx.disk.is_exhausted() && ctx.phase != Phase::LevelWait {
             // If the WAL has grown too long, this writes new checkpoints for the replicas with the oldest
             // pins, which moves those pins forward. The more data the batch has, the more it writes, so that
             // checkpoints outpace the writes.

@@ -3,9 +3,9 @@
 pub(crate) mod bootstrap;
 pub(crate) mod death_proof;
 pub(crate) mod greetings;
-pub(crate) mod hold;
 pub(crate) mod joining;
 pub(crate) mod leaving;
+pub(crate) mod level_wait;
 mod positions;
 pub(crate) mod relay;
 pub(crate) mod routing;

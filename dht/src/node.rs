@@ -47,9 +47,9 @@ use crate::key_watch::publisher::Publisher;
 use crate::key_watch::subscriber::Subscriber;
 use crate::membership::death_proof::DeathProofs;
 use crate::membership::greetings::{self, Greetings};
-use crate::membership::hold::{self, Hold};
 use crate::membership::joining::Joining;
 use crate::membership::leaving::{self, Leaving};
+use crate::membership::level_wait::{self, LevelWait};
 use crate::membership::relay;
 use crate::membership::routing::Routing;
 use crate::membership::stopping::Stopping;
@@ -123,9 +123,9 @@ pub struct DhtNode {
     /// A *greeting* tells another member this node's release and feature level, and the nodes that were
     /// removed.
     greetings: Greetings,
-    /// Keeps this node from serving (`Phase::Held`) while the ring's feature level is too old for this
+    /// Keeps this node from serving (`Phase::LevelWait`) while the ring's feature level is too old for this
     /// release.
-    hold: Hold,
+    level_wait: LevelWait,
     /// Raises the feature level on an operator's command.
     upgrade: Upgrade,
     /// The pending requests about the *layout*: the number of copies of each partition, and the rule that
@@ -246,7 +246,7 @@ impl DhtNode {
             leaving: Leaving::default(),
             stopping: Stopping::default(),
             greetings: Greetings::default(),
-            hold: Hold::default(),
+            level_wait: LevelWait::default(),
             upgrade: Upgrade::default(),
             layout_requests: BTreeMap::new(),
             backups: Backups::default(),
@@ -385,9 +385,9 @@ impl DhtNode {
                 self.ctx.members.record_contact(self.ctx.now, from.id);
             }
             self.death_proofs.on_contact(from.id);
-            // A held node waits for its ring's feature level to be raised, and takes no part in its
+            // A node that waits for its ring's feature level to be raised takes no part in its
             // partitions until then.
-            if self.ctx.phase == Phase::Held && !hold::admits(&message) {
+            if self.ctx.phase == Phase::LevelWait && !level_wait::admits(&message) {
                 return;
             }
         }
@@ -522,8 +522,8 @@ impl DhtNode {
             // Commands that change the ring or this node's part in it, and backups.
             Request::ForceRecovery { is_dry_run } => self.recovery.begin(ctx, id, is_dry_run),
             Request::Dissolve { ring } => self.dissolve(id, ring),
-            Request::Leave if ctx.phase == Phase::Held => {
-                ctx.reply(id, Reply::Failed(Failure::NotReady { phase: Phase::Held }));
+            Request::Leave if ctx.phase == Phase::LevelWait => {
+                ctx.reply(id, Reply::Failed(Failure::NotReady { phase: Phase::LevelWait }));
             }
             Request::Leave => self.leaving.begin(ctx, id),
             Request::Stop => self.stopping.begin(ctx, &mut self.leaving, id),

@@ -103,8 +103,8 @@ struct NodeProcess {
     shutdown: CancellationToken,
     drain: Drain,
     joined: watch::Sender<bool>,
-    /// The ring of a node that is held, and has yet to announce that it serves.
-    held_in: Option<RingId>,
+    /// The ring of a node that is in its level wait, and has yet to announce that it serves.
+    waiting_in: Option<RingId>,
     lookup: Arc<Lookup>,
     /// What `--backup-to` held when the node started.
     former_backups: FormerBackups,
@@ -265,7 +265,7 @@ impl NodeProcess {
             joined,
             lookup,
             former_backups,
-            held_in: None,
+            waiting_in: None,
             denied: None,
             join_obstacle,
             restart: None,

@@ -473,7 +473,7 @@ pub enum Phase {
     Probation,
     /// A member of a ring below the oldest feature level. It takes no part in its partitions until that level
     /// is raised.
-    Held,
+    LevelWait,
     /// A member of a ring that serves clients.
     Member,
     /// Handing its replicas over to other nodes.
@@ -515,7 +515,7 @@ pub enum Event {
         /// Whether this node bootstrapped the ring.
         is_founder: bool,
         /// Whether it serves clients only once the ring is raised to the oldest feature level.
-        is_held: bool,
+        awaits_level: bool,
     },
     /// This node replaced its ring, which had no acknowledged write, by bootstrapping a new one.
     Rebootstrapped {
@@ -618,8 +618,8 @@ pub enum Event {
         /// The ring's level.
         level: Level,
     },
-    /// This node is held, because its ring is below the oldest feature level.
-    Held {
+    /// This node is in its level wait, because its ring is below the oldest feature level.
+    LevelWait {
         /// The ring's level.
         level: Level,
         /// The members that have not answered yet.

@@ -129,9 +129,9 @@ fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
 
 /// Removes a node, unless it is still in contact. With `lacks_majority`, the removal only becomes pending.
 fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority: bool) -> RemoveOutcome {
-    // Only a node that is in a ring can remove another. A `Held` one is, although it takes no part in its
-    // partitions yet.
-    if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
+    // Only a node that is in a ring can remove another. One in `LevelWait` is, although it takes no part in
+    // its partitions yet.
+    if !matches!(ctx.phase, Phase::LevelWait | Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
     }
     if id == ctx.me.id {

@@ -99,8 +99,8 @@ impl Upgrade {
 /// with a release that lacks the level.
 fn obstacles(ctx: &Context, target: Level) -> Obstacles {
     if target == Level::OLDEST {
-        // The hold has asked the members. One that has since come within reach of only a relay may lack the
-        // ring's token.
+        // The level wait has asked the members. One that has since come within reach of only a relay may lack
+        // the ring's token.
         let live = ctx.members.in_ring().map(|m| m.node);
         let silent = live.filter(|n| ctx.members.relay_to(n.id).is_some()).collect();
         return Obstacles { old: Vec::new(), silent };

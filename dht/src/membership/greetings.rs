@@ -326,14 +326,14 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
         ctx.barrier();
         ctx.emit(Event::FeatureLevelRaised { level });
         if level.includes(Level::OLDEST) {
-            end_hold(ctx);
+            end_level_wait(ctx);
         }
     }
 }
 
-/// Lets this node serve, if it is held.
-pub(crate) fn end_hold(ctx: &mut Context) {
-    if ctx.phase != Phase::Held {
+/// Lets this node serve, if it is in its level wait.
+pub(crate) fn end_level_wait(ctx: &mut Context) {
+    if ctx.phase != Phase::LevelWait {
         return;
     }
     ctx.phase = Phase::Member;

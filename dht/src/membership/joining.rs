@@ -163,10 +163,10 @@ impl Joining {
         skip_probation: bool,
         replication_factor: Option<u8>,
     ) {
-        // A node that has read its membership from its data directory is a member already (`Held` is one that
-        // does not serve yet). The first call sets `next_probe`, so a repeated call does nothing.
+        // A node that has read its membership from its data directory is a member already (`LevelWait` is one
+        // that does not serve yet). The first call sets `next_probe`, so a repeated call does nothing.
         let is_recovered_member =
-            matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none();
+            matches!(ctx.phase, Phase::LevelWait | Phase::Member) && self.next_probe.is_none();
         if is_recovered_member {
             self.resume_membership(ctx, seeds.clone());
         }
@@ -246,13 +246,14 @@ impl Joining {
         ctx.barrier();
         self.former_members = FormerMembers::default();
         // After an upgrade, the ring's feature level may be below the one that this release takes for
-        // granted. The member is then held: it does not serve until `membership::hold` has found that the
+        // granted. The member then does not serve until `membership::level_wait` has found that the
         // members support that level.
-        ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
+        ctx.phase =
+            if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::LevelWait };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
-        let is_held = ctx.phase == Phase::Held;
-        ctx.emit(Event::Joined { ring, is_founder, is_held });
+        let awaits_level = ctx.phase == Phase::LevelWait;
+        ctx.emit(Event::Joined { ring, is_founder, awaits_level });
     }
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
@@ -437,7 +438,7 @@ impl Joining {
                 let has_asked = self.join_pending_until > ctx.now;
                 (has_asked && may_switch()) || Bootstrap::is_replaced(ctx, replicas, other)
             }
-            Phase::Idle | Phase::Joining | Phase::Held | Phase::Leaving | Phase::Left => false,
+            Phase::Idle | Phase::Joining | Phase::LevelWait | Phase::Leaving | Phase::Left => false,
         }
     }
 
@@ -460,7 +461,7 @@ impl Joining {
             Phase::Joining => true,
             Phase::Probation => refusal != JoinRefusal::NotReady,
             Phase::Member => !matches!(refusal, JoinRefusal::NotReady | JoinRefusal::FormerRing),
-            Phase::Idle | Phase::Held | Phase::Leaving | Phase::Left => false,
+            Phase::Idle | Phase::LevelWait | Phase::Leaving | Phase::Left => false,
         };
         if should_report && !self.refusals_reported.contains(&(from.addr, refusal)) {
             self.refusals_reported.push((from.addr, refusal));
@@ -535,7 +536,7 @@ impl Joining {
                     }
                 }
             }
-            Phase::Held | Phase::Member => {
+            Phase::LevelWait | Phase::Member => {
                 let has_addresses = self.send_rejoin_probes(ctx, replicas);
                 self.is_probing_idle = !has_addresses;
             }

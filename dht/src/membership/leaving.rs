@@ -88,9 +88,9 @@ impl Leaving {
                 ctx.refresh_placement();
             }
             Phase::Leaving => self.since = ctx.now,
-            // Such a node takes part in no partition, so it hands nothing over. A `Held` node runs a release
-            // for which its ring is too old, and waits for the ring's upgrade.
-            Phase::Idle | Phase::Joining | Phase::Held | Phase::Left => ctx.phase = Phase::Left,
+            // Such a node takes part in no partition, so it hands nothing over. A node in `LevelWait` runs a
+            // release for which its ring is too old, and waits for the ring's upgrade.
+            Phase::Idle | Phase::Joining | Phase::LevelWait | Phase::Left => ctx.phase = Phase::Left,
         }
     }
 

@@ -242,9 +242,9 @@ impl DhtNode {
     /// What this node stores about its ring, if it is a member of one.
     fn ring_record(&self, is_memory_only_voter: impl Fn(NodeId) -> bool) -> Option<RingRecord> {
         let ctx = &self.ctx;
-        // A `Held` node is a member that does not serve until its ring's feature level is high enough for its
-        // release.
-        if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
+        // A node in `LevelWait` is a member that does not serve until its ring's feature level is high enough
+        // for its release.
+        if !matches!(ctx.phase, Phase::LevelWait | Phase::Member | Phase::Leaving) {
             return None;
         }
         let info = self.joining.bootstrap.ring_info(ctx)?;

@@ -48,7 +48,7 @@ timers! {
     Joining,
     DeathProofs,
     Greetings,
-    Hold,
+    LevelWait,
     // The check of this node's disk.
     Disk,
     // Chord's lookups.
@@ -130,7 +130,7 @@ impl DhtNode {
             Timer::Joining => self.joining.next_timeout(),
             Timer::DeathProofs => self.death_proofs.next_timeout(),
             Timer::Greetings => self.greetings.next_timeout(),
-            Timer::Hold => self.hold.next_timeout(ctx),
+            Timer::LevelWait => self.level_wait.next_timeout(ctx),
             Timer::Disk => self.monitor.next_disk_check(ctx),
             Timer::Routing => self.routing.next_timeout(),
             Timer::Replicas => self.replicas.next_timeout(ctx),
@@ -178,7 +178,7 @@ impl DhtNode {
             }
             Timer::DeathProofs => self.death_proofs.handle_timeout(ctx),
             Timer::Greetings => self.greetings.handle_timeout(ctx),
-            Timer::Hold => self.hold.handle_timeout(ctx),
+            Timer::LevelWait => self.level_wait.handle_timeout(ctx),
             Timer::Disk => self.monitor.check_disk(ctx),
             Timer::Routing => self.routing.handle_timeout(ctx),
             Timer::Replicas => replicas.handle_timeout(ctx),

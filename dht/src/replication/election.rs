@@ -251,9 +251,9 @@ impl Replicas {
     /// Starts a new ballot if this node is a member. A non-member, or a candidate that has not won yet, asks
     /// for catch-up.
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
-        // In `Phase::Held`, the ring's feature level is too old for this release. The node takes no part
+        // In `Phase::LevelWait`, the ring's feature level is too old for this release. The node takes no part
         // until that level is raised.
-        if ctx.phase == Phase::Held {
+        if ctx.phase == Phase::LevelWait {
             return self.set_election(id, ctx.now + ctx.config.election_wait_max);
         }
         *self.election_attempts.entry(id).or_default() += 1;

@@ -22,7 +22,9 @@ impl NodeProcess {
     pub(super) fn on_event(&mut self, event: Event) -> Result<(), RunError> {
         self.feed.record(&event);
         match event {
-            Event::Joined { ring, is_founder, is_held } => self.on_joined(ring, is_founder, is_held),
+            Event::Joined { ring, is_founder, awaits_level } => {
+                self.on_joined(ring, is_founder, awaits_level)
+            }
             Event::Rebootstrapped { ring, nodes } => {
                 let members = nodes.len() + 1;
                 info!(ring = %ring, members, "no node had any of the ring's data: bootstrapped it again with the nodes present");
@@ -93,7 +95,7 @@ impl NodeProcess {
                 self.restart = Some(Restart { join_at: None, directory: Disposal::Keep });
             }
             Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
-            Event::Held { level, silent } => self.on_held(level, &silent),
+            Event::LevelWait { level, silent } => self.on_level_wait(level, &silent),
             Event::MemberTooOld(member) => return Err(too_old(member)),
             Event::FeatureLevelRaised { level } => info!(
                 level = level.number(),
@@ -140,20 +142,20 @@ impl NodeProcess {
         Ok(())
     }
 
-    fn on_joined(&mut self, ring: RingId, is_creator: bool, is_held: bool) {
+    fn on_joined(&mut self, ring: RingId, is_creator: bool, awaits_level: bool) {
         self.denied = None;
         self.joined.send_replace(true);
-        // A held node reports this too. Otherwise systemd would keep restarting it while it waits for the
-        // other members.
+        // A node in its level wait reports this too. Otherwise systemd would keep restarting it while it
+        // waits for the other members.
         notify::send_state(&notify::ready(self.client_addr_here));
-        self.held_in = is_held.then_some(ring);
-        if !is_held {
+        self.waiting_in = awaits_level.then_some(ring);
+        if !awaits_level {
             self.on_serving(ring, is_creator);
         }
     }
 
     fn on_hold_ended(&mut self) {
-        if let Some(ring) = self.held_in.take() {
+        if let Some(ring) = self.waiting_in.take() {
             self.denied = None;
             self.on_serving(ring, false);
         }
@@ -209,7 +211,7 @@ impl NodeProcess {
         self.denied = Some(format!("no ring is created while these may have data: {silent} ({fix})"));
     }
 
-    fn on_held(&mut self, level: Level, silent: &[NodeRef]) {
+    fn on_level_wait(&mut self, level: Level, silent: &[NodeRef]) {
         let silent = silent.iter().map(|member| member.addr.to_string()).collect::<Vec<_>>().join(", ");
         let fix = "start those nodes, or give up lost ones with 'kvnode remove'";
         let (level, needed) = (level.number(), Level::OLDEST.number());

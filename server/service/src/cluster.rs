@@ -27,7 +27,7 @@ use store::key::RING_COLLECTION;
 fn phase(p: Phase) -> v1::Phase {
     match p {
         Phase::Idle => v1::Phase::Idle,
-        Phase::Joining | Phase::Held => v1::Phase::Joining,
+        Phase::Joining | Phase::LevelWait => v1::Phase::Joining,
         Phase::Probation => v1::Phase::Probation,
         Phase::Member => v1::Phase::Member,
         Phase::Leaving => v1::Phase::Leaving,
@@ -189,7 +189,7 @@ impl Api {
                 return Err(refusal.into());
             }
         }
-        if own.phase == Phase::Held {
+        if own.phase == Phase::LevelWait {
             let (cause, fix) = (self.info.phase_sentence(own.phase), "try again when the node serves");
             return Err(Diagnostic::new(errors::LEAVE_REFUSED, "the node did not leave", cause, fix).into());
         }

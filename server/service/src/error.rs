@@ -254,7 +254,7 @@ pub(crate) fn phase_text(phase: Phase) -> &'static str {
         Phase::Idle => "not started",
         Phase::Joining => "joining a ring",
         Phase::Probation => "on probation, waiting for an existing ring to reclaim it",
-        Phase::Held => "held until its ring's feature level is raised",
+        Phase::LevelWait => "held until its ring's feature level is raised",
         Phase::Member => "a member",
         Phase::Leaving => "leaving and handing over its data",
         Phase::Left => "no longer a member: it has left the ring",

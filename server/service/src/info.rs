@@ -117,7 +117,7 @@ impl ServerInfo {
             (Phase::Joining | Phase::Probation, Some(obstacle)) => {
                 format!("the node is in no ring yet: {obstacle}")
             }
-            (Phase::Held, Some(obstacle)) => format!("the node is {}: {obstacle}", phase_text(phase)),
+            (Phase::LevelWait, Some(obstacle)) => format!("the node is {}: {obstacle}", phase_text(phase)),
             _ => format!("the node is {}", phase_text(phase)),
         }
     }

@@ -88,7 +88,7 @@ impl Api {
         s: &NodeStatus,
         members: &[MemberView],
     ) -> Result<Vec<NodeRef>, ApiError> {
-        if !matches!(s.phase, Phase::Held | Phase::Member | Phase::Leaving) {
+        if !matches!(s.phase, Phase::LevelWait | Phase::Member | Phase::Leaving) {
             return Ok(Vec::new());
         }
         let mut awaited = Vec::new();

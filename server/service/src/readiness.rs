@@ -62,7 +62,7 @@ fn serving_check(status: &NodeStatus) -> Check {
         _ if matches!(status.phase, Phase::Idle | Phase::Joining | Phase::Probation) => {
             "the node is in no ring yet".to_owned()
         }
-        _ if status.phase == Phase::Held => "the node serves nothing while it is held".to_owned(),
+        _ if status.phase == Phase::LevelWait => "the node serves nothing while it is held".to_owned(),
         _ if let Some(why) = status.availability.closure => {
             format!("the node is closed to clients, because {}", closure::cause(why))
         }

@@ -97,7 +97,9 @@ impl EventFeed {
             Event::FeatureLevelUnsupported { level } => {
                 ("bad", format!("this release does not support the ring's feature level {level}"))
             }
-            Event::Held { level, .. } => ("note", format!("this node waits to raise feature level {level}")),
+            Event::LevelWait { level, .. } => {
+                ("note", format!("this node waits to raise feature level {level}"))
+            }
             Event::HoldEnded => ("note", "the members support this release, so this node serves".to_owned()),
             Event::MemberTooOld(node) => ("bad", format!("{} runs a release that is too old", node.addr)),
             Event::FeatureLevelRaised { level } => {

@@ -11,7 +11,7 @@ impl NodeStatus {
 
     /// Whether this node serves some partition, and no other node serves more.
     pub fn is_serving(&self) -> bool {
-        !matches!(self.phase, Phase::Idle | Phase::Joining | Phase::Probation | Phase::Held)
+        !matches!(self.phase, Phase::Idle | Phase::Joining | Phase::Probation | Phase::LevelWait)
             && !self.availability.closure.is_some_and(Closure::makes_unready)
             && self.partitions_without_quorum < self.partitions
             && self.availability.partitions_unserved == 0

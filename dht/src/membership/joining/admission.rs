@@ -40,9 +40,9 @@ fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Opti
 /// The answer of a node that admits no other at the moment.
 fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRefusal {
     // The sender may be on probation, and must not bootstrap a second ring if this node belongs to one with
-    // data. That is so if this node is `Held`: a member that does not serve until its ring's feature level is
-    // raised.
-    let still_has_data = ctx.phase == Phase::Held
+    // data. That is so if this node is in `LevelWait`: a member that does not serve until its ring's feature
+    // level is raised.
+    let still_has_data = ctx.phase == Phase::LevelWait
         // Or if it is leaving, and its replicas are not empty.
         || (ctx.phase == Phase::Leaving && replicas.may_have_data())
         // Or if the sender is durable, and the ring is known to have data.

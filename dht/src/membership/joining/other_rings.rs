@@ -13,7 +13,7 @@
 
 use super::{FOREIGN_RING_TTL, Joining};
 use crate::context::Context;
-use crate::membership::hold;
+use crate::membership::level_wait;
 use core::time::Duration;
 use messages::Message;
 use messages::api::{AddressReport, Event, Phase};
@@ -60,7 +60,7 @@ impl Joining {
             // A ring whose release or security settings do not match this node's is in contact.
             AddressReport::LockedOut => self.on_locked_out(ctx),
             // A member of this ring speaks no protocol that this release does.
-            AddressReport::TooOld(id) => hold::on_old_member(ctx, NodeRef { id, addr }),
+            AddressReport::TooOld(id) => level_wait::on_old_member(ctx, NodeRef { id, addr }),
             // A restarted node is still reading its data directory.
             AddressReport::Loading { node, loaded_bytes } => {
                 ctx.members.record_loading(ctx.now, node, loaded_bytes, ctx.config.replace_after);

@@ -79,8 +79,8 @@ impl Joining {
             // `may_follow_probe` holds if it comes from a join address, or if no join address seems to be in
             // a ring.
             Phase::Joining if self.may_follow_probe(ctx, from.addr) => self.send_join(ctx, from.addr),
-            // `Held` is a member that does not serve yet after an upgrade.
-            Phase::Probation | Phase::Held | Phase::Member => {
+            // `LevelWait` is a member that does not serve yet after an upgrade.
+            Phase::Probation | Phase::LevelWait | Phase::Member => {
                 if ctx.ring.is_some_and(|own| own != info.ring) {
                     self.on_probe_from_other_ring(ctx, replicas, from, info, members);
                 } else {

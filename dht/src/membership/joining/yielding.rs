@@ -149,7 +149,7 @@ impl Joining {
             Phase::Idle
             | Phase::Joining
             | Phase::Probation
-            | Phase::Held
+            | Phase::LevelWait
             | Phase::Member
             | Phase::Leaving
             | Phase::Left => {}

@@ -93,7 +93,7 @@ fn a_ring_at_level_6_is_not_raised_while_that_would_lock_out_a_member_without_th
     stop(&mut nodes[0]);
     nodes[0] = folder.durable_nodes(&ips).flags(&rooted).spawn_node(0).unwrap();
     nodes[0].wait_log(REFUSAL, launch::TIMEOUT).unwrap();
-    // The hold's round ends, and the link is relayed, within this time.
+    // The round of the level wait ends, and the link is relayed, within this time.
     std::thread::sleep(std::time::Duration::from_secs(8));
     assert!(!nodes[0].log().contains("and serving"), "{}", nodes[0].log());
     folder.root(&nodes[2], "put k v").ok();

@@ -1,7 +1,8 @@
 //! Takes a stored ring to feature level 7, from which a granted prefix covers only plain keys.
 //!
-//! The hold leaves the ring at level 6, where every release applies the earlier rule. So the level itself
-//! records that the conversion is pending, on every disk and also for the nodes of the previous release.
+//! The level wait leaves the ring at level 6, where every release applies the earlier rule. So the level
+//! itself records that the conversion is pending, on every disk and also for the nodes of the previous
+//! release.
 //!
 //! Invariants:
 //! 1. The level is raised only after the users and roles have a grant for each collection that their prefixes

@@ -80,7 +80,7 @@ impl Core for Shared {
             self.effects.push_back(Effect::Emit(Event::Joined {
                 ring: RingId(1),
                 is_founder: false,
-                is_held: false,
+                awaits_level: false,
             }));
             return;
         }

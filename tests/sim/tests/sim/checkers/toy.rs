@@ -136,7 +136,7 @@ impl Core for Toy {
                 self.effects.push_back(Effect::Emit(Event::Joined {
                     ring,
                     is_founder: is_creator,
-                    is_held: false,
+                    awaits_level: false,
                 }));
                 return;
             }

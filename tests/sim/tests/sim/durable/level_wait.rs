@@ -80,7 +80,7 @@ fn a_stopped_ring_serves_at_level_6_until_its_server_raises_it_to_the_oldest() {
     for (level, rule) in [(LOW, PlacementRule::Successors), (Level::L5, PlacementRule::Scattered)] {
         let (mut h, keys) = stopped_ring(1, 3, level);
         h.restart(&ALL);
-        assert_eq!(h.node(1).phase(), Phase::Held);
+        assert_eq!(h.node(1).phase(), Phase::LevelWait);
         let took = h.until("all serve", |h| serves(h, &ALL));
         assert!(took.as_millis() < 500, "with all members present, it has waited for {took:?}");
         assert_has_all(&mut h, 2, &keys);
@@ -104,20 +104,20 @@ fn a_ring_with_more_nodes_than_copies_keeps_its_scattered_placement() {
 }
 
 #[test]
-fn a_minority_stays_held_through_restarts_and_writes_only_its_node_record() {
+fn a_minority_keeps_waiting_through_restarts_and_writes_only_its_node_record() {
     let (mut h, keys) = stopped_ring(3, 3, LOW);
     let last = batches(&mut h, 1).pop().expect("it has a batch").number;
     // The silent members outlast their grace period, after which they are stored as absent.
     for millis in [70_000, 5000] {
         h.restart(&[1]);
         h.advance_ms(millis);
-        let refusal = Reply::Failed(Failure::NotReady { phase: Phase::Held });
+        let refusal = Reply::Failed(Failure::NotReady { phase: Phase::LevelWait });
         assert_eq!(h.call(1, hosts::put("new")), refusal);
         assert_eq!(h.call(1, Request::Leave), refusal);
         h.cut_power(1);
     }
     let awaited = h.events(1).iter().rev().find_map(|event| match event {
-        Event::Held { level: LOW, silent } => Some(silent.len()),
+        Event::LevelWait { level: LOW, silent } => Some(silent.len()),
         _ => None,
     });
     assert_eq!(awaited, Some(2), "{:?}", h.events(1));
@@ -128,7 +128,7 @@ fn a_minority_stays_held_through_restarts_and_writes_only_its_node_record() {
 
     h.restart(&[1, 2]);
     h.advance_ms(1500);
-    assert_eq!(h.node(1).phase(), Phase::Held, "the third member may still answer");
+    assert_eq!(h.node(1).phase(), Phase::LevelWait, "the third member may still answer");
     h.until("a majority serves", |h| serves(h, &[1, 2]));
     assert_has_all(&mut h, 1, &keys);
     raise_to_oldest(&mut h, 1);
@@ -138,25 +138,25 @@ fn a_minority_stays_held_through_restarts_and_writes_only_its_node_record() {
 
 /// The member at the other end may lack the ring's token, and level 7 would lock it out.
 #[test]
-fn a_node_stays_held_while_it_reaches_a_member_only_through_a_relay() {
+fn a_node_keeps_waiting_while_it_reaches_a_member_only_through_a_relay() {
     let (mut h, keys) = stopped_ring(9, 3, Level::L6);
     let cut = h.cut(&[1], &[3]);
     h.restart(&ALL);
     h.advance_ms(10_000);
-    assert_eq!(ALL.map(|host| h.node(host).phase()), [Phase::Held, Phase::Member, Phase::Held]);
+    assert_eq!(ALL.map(|host| h.node(host).phase()), [Phase::LevelWait, Phase::Member, Phase::LevelWait]);
     h.reconnect(cut);
     h.until("all serve", |h| serves(h, &ALL));
     assert_has_all(&mut h, 3, &keys);
 }
 
 #[test]
-fn a_node_that_is_cut_off_stays_held_until_it_hears_from_the_others() {
+fn a_node_that_is_cut_off_keeps_waiting_until_it_hears_from_the_others() {
     let (mut h, keys) = stopped_ring(4, 3, LOW);
     let cut = h.isolate(3);
     h.restart(&ALL);
     h.advance_ms(10_000);
     assert!(serves(&h, &[1, 2]));
-    assert_eq!((h.node(3).phase(), h.node(3).feature_level()), (Phase::Held, LOW));
+    assert_eq!((h.node(3).phase(), h.node(3).feature_level()), (Phase::LevelWait, LOW));
     h.reconnect(cut);
     h.until("it serves", |h| serves(h, &[3]));
     assert_has_all(&mut h, 3, &keys);
@@ -168,7 +168,7 @@ fn the_survivor_of_a_lost_majority_can_remove_it_and_salvage_the_ring() {
     h.restart(&[1]);
     h.advance_ms(5000);
     for volume in [2, 3] {
-        assert_eq!(h.node(1).phase(), Phase::Held);
+        assert_eq!(h.node(1).phase(), Phase::LevelWait);
         let lost = node_record(&mut h, volume).id;
         let outcome = h.remove(1, lost);
         assert!(matches!(outcome, RemoveOutcome::Pending(_)), "{outcome:?}");
@@ -180,7 +180,7 @@ fn the_survivor_of_a_lost_majority_can_remove_it_and_salvage_the_ring() {
 }
 
 #[test]
-fn a_member_that_is_too_old_stops_a_held_node_but_no_serving_one() {
+fn a_member_that_is_too_old_stops_a_waiting_node_but_no_serving_one() {
     let (mut h, keys) = stopped_ring(6, 3, LOW);
     let old = node_record(&mut h, 3).id;
     h.restart(&[1, 2]);
@@ -201,7 +201,7 @@ fn a_member_that_is_too_old_stops_a_held_node_but_no_serving_one() {
 }
 
 #[test]
-fn a_new_node_neither_joins_a_held_ring_nor_founds_another() {
+fn a_new_node_neither_joins_a_waiting_ring_nor_founds_another() {
     let (mut h, keys) = stopped_ring(7, 3, LOW);
     h.restart(&[1]);
     h.start(4, &[1, 4], false);
@@ -220,10 +220,10 @@ fn crash_at_every_step(stride: usize) {
         let (mut h, keys) = stopped_ring(8, 3, LOW);
         h.restart(&ALL);
         (0..steps).for_each(|_| h.step());
-        let held = ALL.iter().filter(|host| h.node(**host).phase() == Phase::Held).count();
+        let waiting = ALL.iter().filter(|host| h.node(**host).phase() == Phase::LevelWait).count();
         let is_stored =
-            ALL.iter().all(|host| node_record(&mut h, *host).feature_level == Level::L6) && held == 0;
-        phases.push(held);
+            ALL.iter().all(|host| node_record(&mut h, *host).feature_level == Level::L6) && waiting == 0;
+        phases.push(waiting);
         let victims = [&ALL[..], &[1], &[2, 3], &[3]][round % 4];
         victims.iter().for_each(|volume| h.cluster.cut_power(*volume, Loss::All));
         h.restart(victims);
@@ -244,18 +244,18 @@ fn crash_at_every_step(stride: usize) {
     }
     assert!(
         phases.contains(&3) && phases.contains(&0),
-        "the crashes met these numbers of held nodes: {phases:?}"
+        "the crashes met these numbers of waiting nodes: {phases:?}"
     );
 }
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn a_ring_recovers_from_crashes_while_it_is_held_or_raised() {
+fn a_ring_recovers_from_crashes_while_it_waits_or_is_raised() {
     crash_at_every_step(7);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_ring_recovers_from_a_crash_after_any_event_of_its_hold() {
+fn a_ring_recovers_from_a_crash_after_any_event_of_its_level_wait() {
     crash_at_every_step(1);
 }

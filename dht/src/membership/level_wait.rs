@@ -2,8 +2,9 @@
 //! support that level.
 //!
 //! This release proposes commands that a lower level lacks. It must not simply assume the level either:
-//! members adopt a higher one from any greeting, and those that do not support it stop. A held node
-//! (`Phase::Held`) therefore greets with the ring's level, gossips, and finds out what the other members run.
+//! members adopt a higher one from any greeting, and those that do not support it stop. A node in
+//! `Phase::LevelWait` therefore greets with the ring's level, gossips, and finds out what the other members
+//! run.
 //!
 //! For example, A, B and C are at level 6. A restarts with this release, B runs the previous one, and C is
 //! down:
@@ -15,13 +16,13 @@
 //!    instead.
 //!
 //! Invariants:
-//! 1. A held node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the release
-//!    that wrote its data directory can still open it.
-//! 2. The hold ends only if a majority and every live member support the level. That of a node that is cut
+//! 1. A waiting node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the
+//!    release that wrote its data directory can still open it.
+//! 2. The wait ends only if a majority and every live member support the level. That of a node that is cut
 //!    off never does.
 //! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the
 //!    others.
-//! 4. The hold raises the level only to 6. Level 7 changes what users' grants mean, so the server raises it
+//! 4. The wait raises the level only to 6. Level 7 changes what users' grants mean, so the server raises it
 //!    after converting them, which needs a node that serves.
 //!
 //! Source: `docs/design/compatibility.md`, "Lower levels".
@@ -38,28 +39,28 @@ use ring::{NodeRef, Time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The progress of a hold.
+/// The progress of a level wait.
 #[derive(Debug)]
 struct Wait {
     /// The members of which a majority has to answer. `Wait::begin` chooses them, and they may be live or
     /// down. A live member has to answer even if it is no voter.
     voters: Vec<NodeRef>,
-    /// The end of the *round*, a fixed wait from the start of the hold. Until then, a member that seems dead
+    /// The end of the *round*, a fixed wait from the start of the wait. Until then, a member that seems dead
     /// may still answer.
     round_end: Time,
     next_check: Time,
-    /// The members without a greeting that the last `Event::Held` has named to the operator.
+    /// The members without a greeting that the last `Event::LevelWait` has named to the operator.
     reported: Option<Vec<NodeRef>>,
 }
 
-/// The wait of a held node for the other members.
+/// The wait of this node for the other members.
 #[derive(Debug, Default)]
-pub(crate) struct Hold {
+pub(crate) struct LevelWait {
     wait: Option<Wait>,
 }
 
-/// Whether a held node handles this message from its ring. It takes part in membership and routing, but not
-/// in replication.
+/// Whether a waiting node handles this message from its ring. It takes part in membership and routing, but
+/// not in replication.
 pub(crate) fn admits(message: &Message) -> bool {
     matches!(
         message,
@@ -72,26 +73,27 @@ pub(crate) fn admits(message: &Message) -> bool {
     )
 }
 
-/// Stops a held node on the news that a member does not support [`Level::OLDEST`], unless that member was
-/// removed (*retired*). A node that is not held ignores the news, because its ring is at that level already.
+/// Stops a waiting node on the news that a member does not support [`Level::OLDEST`], unless that member was
+/// removed (*retired*). A node that does not wait ignores the news, because its ring is at that level
+/// already.
 pub(crate) fn on_old_member(ctx: &mut Context, member: NodeRef) {
-    if ctx.phase == Phase::Held && !ctx.peers.retired.contains(&member.id) {
+    if ctx.phase == Phase::LevelWait && !ctx.peers.retired.contains(&member.id) {
         ctx.halt(Event::MemberTooOld(member));
     }
 }
 
-impl Hold {
+impl LevelWait {
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        if ctx.phase != Phase::Held {
+        if ctx.phase != Phase::LevelWait {
             return None;
         }
         Some(self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
     }
 
-    /// Ends the hold if enough members support the level, stops this node if one does not, and otherwise
+    /// Ends the wait if enough members support the level, stops this node if one does not, and otherwise
     /// reports whom it waits for.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        if ctx.phase != Phase::Held {
+        if ctx.phase != Phase::LevelWait {
             self.wait = None;
             return;
         }
@@ -133,7 +135,7 @@ impl Hold {
         // need a changed list.
         if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && is_round_over) {
             wait.reported = Some(awaited.clone());
-            ctx.emit(Event::Held { level: ctx.peers.feature_level, silent: awaited });
+            ctx.emit(Event::LevelWait { level: ctx.peers.feature_level, silent: awaited });
         }
     }
 }
@@ -158,7 +160,7 @@ impl Wait {
     }
 
     /// The voters whose removal no operator has requested. Leaving the others out lets a ring that has lost
-    /// its majority end the hold, so that the operator can go on to recover it from the survivors.
+    /// its majority end the wait, so that the operator can go on to recover it from the survivors.
     fn counted_voters(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
         self.voters.iter().copied().filter(|node| !ctx.peers.pending_removals.contains_key(&node.id))
     }
@@ -170,12 +172,12 @@ fn has_gone(ctx: &Context, node: NodeRef) -> bool {
         || ctx.members.get(node.id).is_some_and(|m| m.info.state == MemberState::Left)
 }
 
-/// Raises the ring's feature level (invariant 4), ends the hold, and moves an old ring to today's default
+/// Raises the ring's feature level (invariant 4), ends the wait, and moves an old ring to today's default
 /// rule for placing replicas.
 fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
     greetings::raise_feature_level(ctx, Level::L6);
-    greetings::end_hold(ctx);
+    greetings::end_level_wait(ctx);
     // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from
     // level 5 on, so below it no choice is overwritten. The rule is changed only if the ring has no more
     // nodes than copies: every node then holds every partition, so no data moves.
