@@ -18,7 +18,7 @@ mod standby;
 mod stream;
 
 use crate::context::Context;
-use crate::cut::{Cuts, OpenedLink};
+use crate::cut::{Cuts, OpenedChainLink};
 use crate::gateway::{Gateway, GatewayOp, OperationResult, Waiter, limits};
 use crate::replication::Replicas;
 use cut::Cut;
@@ -51,7 +51,7 @@ enum Phase {
     Confirm(Cut),
     /// Data is read from the pins of the backup with this id.
     Pages(u64),
-    /// The partitions report whether they have changed since this link.
+    /// The partitions report whether they have changed since this chain link.
     Probe(ChainPosition),
     /// A step of loading a backup into this ring.
     Restore(RestorePhase),
@@ -111,11 +111,11 @@ impl Backups {
             BackupRequest::Administer { collection, step } => {
                 collection::begin(ctx, &collection, step).unwrap_or_else(|error| Next::Reply(Err(error)))
             }
-            BackupRequest::BeginLink { since } => {
+            BackupRequest::BeginChainLink { since } => {
                 match since.map(|since| chain::decode(ctx, &since)).transpose() {
-                    // `Cuts` takes a link's cut instead of the phases here, and `on_link_opened` then
-                    // replies.
-                    Ok(since) => return cuts.begin_link(ctx, id, since),
+                    // `Cuts` takes a chain link's cut instead of the phases here, and `on_chain_link_opened`
+                    // then replies.
+                    Ok(since) => return cuts.begin_chain_link(ctx, id, since),
                     Err(error) => Next::Reply(Err(error)),
                 }
             }
@@ -143,16 +143,21 @@ impl Backups {
         self.proceed(ctx, gateway, id, next);
     }
 
-    /// Continues a `BeginLink` request once `Cuts` has taken its cut: opens the stream of the base or delta,
-    /// and replies.
-    pub(crate) fn on_link_opened(&mut self, ctx: &mut Context, gateway: &mut Gateway, link: OpenedLink) {
-        if let Some((request, since)) = link.request {
-            let result = chain::open(ctx, &mut self.streams, since.as_ref(), &link.cut);
+    /// Continues a `BeginChainLink` request once `Cuts` has taken its cut: opens the stream of the base or
+    /// delta, and replies.
+    pub(crate) fn on_chain_link_opened(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        chain_link: OpenedChainLink,
+    ) {
+        if let Some((request, since)) = chain_link.request {
+            let result = chain::open(ctx, &mut self.streams, since.as_ref(), &chain_link.cut);
             ctx.reply(request, Reply::Backup(Box::new(result)));
         }
         // If there is no stream, the request has timed out or failed, and nothing will read these pins.
-        if !self.streams.contains(link.cut.pin.backup) {
-            chain::release(ctx, gateway, &link.cut);
+        if !self.streams.contains(chain_link.cut.pin.backup) {
+            chain::release(ctx, gateway, &chain_link.cut);
         }
     }
 

@@ -47,9 +47,9 @@ fn ring_members(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).collect()
 }
 
-/// A completed cut for a link that was requested at this node.
+/// A completed cut for a chain link that was requested at this node.
 #[derive(Debug)]
-pub(crate) struct OpenedLink {
+pub(crate) struct OpenedChainLink {
     /// The client's request, with the position of the earlier backup that an incremental one continues. It is
     /// `None` if the request has already been answered.
     pub(crate) request: Option<(RequestId, Option<ChainPosition>)>,
@@ -76,19 +76,25 @@ impl Cuts {
         }
     }
 
-    /// Asks for the cut of a link. [`Cuts::on_message`] returns it, unless the request fails here.
-    pub(crate) fn begin_link(&mut self, ctx: &mut Context, id: RequestId, since: Option<ChainPosition>) {
-        self.openings.begin_link(ctx, id, since);
+    /// Asks for the cut of a chain link. [`Cuts::on_message`] returns it, unless the request fails here.
+    pub(crate) fn begin_chain_link(
+        &mut self,
+        ctx: &mut Context,
+        id: RequestId,
+        since: Option<ChainPosition>,
+    ) {
+        self.openings.begin_chain_link(ctx, id, since);
     }
 
-    /// Passes a message to the role that handles it. Returns the cut of a link if the message completes one.
+    /// Passes a message to the role that handles it. Returns the cut of a chain link if the message completes
+    /// one.
     pub(crate) fn on_message(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         from: NodeRef,
         message: CutMessage,
-    ) -> Option<OpenedLink> {
+    ) -> Option<OpenedChainLink> {
         let Cuts { openings, coordinator, participant } = self;
         match message {
             CutMessage::Open(reader, terms) => {
@@ -102,8 +108,8 @@ impl Cuts {
             CutMessage::Pin(cut, hold) => {
                 participant.on_pin(ctx, replicas, from, cut, hold, CutPurpose::Snapshots)
             }
-            CutMessage::PinLink(cut, hold, postpones_moves) => {
-                participant.on_pin(ctx, replicas, from, cut, hold, CutPurpose::Link { postpones_moves })
+            CutMessage::PinChainLink(cut, hold, postpones_moves) => {
+                participant.on_pin(ctx, replicas, from, cut, hold, CutPurpose::ChainLink { postpones_moves })
             }
             CutMessage::Pinned(cut, pins) => coordinator.on_pinned(ctx, from, cut, pins),
             CutMessage::Refused(cut, obstacle, pause) => coordinator.on_refused(ctx, cut, obstacle, pause),
@@ -115,12 +121,12 @@ impl Cuts {
             }
             CutMessage::Abort(cut) => participant.abort(ctx, replicas, cut),
             CutMessage::Release(snapshot) => participant.release(ctx, snapshot),
-            CutMessage::OpenLink(request) => coordinator.on_open_link(ctx, from, request),
-            CutMessage::LinkConfirmed(cut, pins, pause) => {
-                coordinator.on_link_confirmed(ctx, from, cut, pins, pause)
+            CutMessage::OpenChainLink(request) => coordinator.on_open_chain_link(ctx, from, request),
+            CutMessage::ChainLinkConfirmed(cut, pins, pause) => {
+                coordinator.on_chain_link_confirmed(ctx, from, cut, pins, pause)
             }
-            CutMessage::LinkOpened(request, cut) => {
-                return Some(OpenedLink { request: openings.take_link(request), cut });
+            CutMessage::ChainLinkOpened(request, cut) => {
+                return Some(OpenedChainLink { request: openings.take_chain_link(request), cut });
             }
         }
         None

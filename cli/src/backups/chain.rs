@@ -7,11 +7,11 @@
 
 use super::stored::{self, Found};
 use backup::FileError;
-use backup::chain::{self, BrokenLink, Chain, ChainFiles};
+use backup::chain::{self, BrokenChainLink, Chain, ChainFiles};
 use core::cell::RefCell;
 use destination::decryption::Decryption;
 use destination::listing::{Listing, StoredBackup};
-use destination::points::{Points, Reach, StoredLink};
+use destination::points::{Points, Reach, StoredChainLink};
 use destination::read_ahead::ReadAhead;
 use destination::storage::Storage;
 use errors::Diagnostic;
@@ -29,7 +29,7 @@ pub(super) const TRUST_FILE: &str = "if you trust the file, pass its own path, w
 pub(super) struct StoredChain {
     storage: Rc<dyn Storage>,
     /// The base comes first.
-    links: Vec<StoredLink>,
+    links: Vec<StoredChainLink>,
     /// The last link, unless the user has named it.
     selected: Option<StoredBackup>,
     /// The last link names the SHA-256 of the others, so only its own origin needs a check.
@@ -46,11 +46,11 @@ impl StoredChain {
         let files = StoredChain { storage, links, selected, of_last, of_earlier: decryption, ahead };
         let broken = match (0..).zip(&files.links).find(|(_, link)| link.bytes.is_none()) {
             Some((number, _)) => {
-                BrokenLink { number, error: FileError::Missing.diagnose(&files.name(number)) }
+                BrokenChainLink { number, error: FileError::Missing.diagnose(&files.name(number)) }
             }
             None => match files.of_earlier.of_last(&*files.storage, &history) {
                 Ok(of_last) => return Ok(Rc::new(StoredChain { of_last, ..files })),
-                Err(error) => BrokenLink { number: files.deltas(), error },
+                Err(error) => BrokenChainLink { number: files.deltas(), error },
             },
         };
         Err(Rc::new(files).explain(broken))
@@ -72,7 +72,7 @@ impl StoredChain {
 
     /// Adds the latest whole point to an error that the merge has not found itself, if the ring saves
     /// continuously.
-    pub(super) fn explain(self: &Rc<Self>, broken: BrokenLink) -> Diagnostic {
+    pub(super) fn explain(self: &Rc<Self>, broken: BrokenChainLink) -> Diagnostic {
         let has_deltas = |last| self.points_up_to(last).is_ok_and(|points| !points.chains().is_empty());
         // Without the right secret, every point would look broken.
         if broken.is_lasting()
@@ -85,7 +85,7 @@ impl StoredChain {
         }
     }
 
-    fn link(&self, number: u32) -> Option<&StoredLink> {
+    fn link(&self, number: u32) -> Option<&StoredChainLink> {
         self.links.get(usize::try_from(number).ok()?)
     }
 
@@ -132,7 +132,7 @@ impl ChainFiles for StoredChain {
     fn name(&self, number: u32) -> String {
         match self.link(number) {
             // Not even its name is known.
-            Some(StoredLink { name: description, time_s: None, bytes: None }) => description.clone(),
+            Some(StoredChainLink { name: description, time_s: None, bytes: None }) => description.clone(),
             Some(link) => self.storage.location().file(&link.name),
             None => format!("delta {number}"),
         }

@@ -9,7 +9,7 @@ use super::stored::Found;
 use crate::options::ClientOptions;
 use crate::output::Output;
 use backup::FileError;
-use backup::chain::{BrokenLink, Chain, ChainFiles};
+use backup::chain::{BrokenChainLink, Chain, ChainFiles};
 use destination::decryption::{Decryption, START_BYTES};
 use destination::encryption;
 use errors::{Diagnostic, count_text};
@@ -84,7 +84,7 @@ impl BackupSource {
     pub(crate) fn explain(&self, error: FileError) -> FileError {
         match &self.medium {
             Medium::Destination(files, _) if files.deltas() == 0 => {
-                let broken = BrokenLink { number: 0, error: error.diagnose(&files.name(0)) };
+                let broken = BrokenChainLink { number: 0, error: error.diagnose(&files.name(0)) };
                 io::Error::other(files.explain(broken)).into()
             }
             Medium::Destination(..) | Medium::File(..) => error,

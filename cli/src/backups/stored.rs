@@ -8,7 +8,7 @@ use config::backup::Location;
 use destination::line::{Lines, active_ms};
 use destination::listing::{Listing, StoredBackup};
 use destination::name::is_delta;
-use destination::points::{Points, Reach, StoredLink};
+use destination::points::{Points, Reach, StoredChainLink};
 use destination::storage::Storage;
 use errors::Diagnostic;
 use ring::RingId;
@@ -101,18 +101,19 @@ fn split_object(location: &Location) -> Option<(Location, String)> {
 pub(crate) struct Found {
     pub(super) storage: Box<dyn Storage>,
     /// A full backup, and the deltas after it up to that point.
-    pub(super) links: Vec<StoredLink>,
+    pub(super) links: Vec<StoredChainLink>,
     /// The points of its ring, up to and including this one. It is empty if the user named the file, and not
     /// just its destination.
     pub(super) history: Vec<StoredBackup>,
 }
 
 /// The files of the point that ends with the file of this name, if there is one.
-fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredLink>>, Diagnostic> {
+fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredChainLink>>, Diagnostic> {
     if let Some(points) = Points::of_delta(storage, name)? {
         return Ok(points.links(name));
     }
-    let full_backup = |bytes| vec![StoredLink { name: name.to_owned(), time_s: None, bytes: Some(bytes) }];
+    let full_backup =
+        |bytes| vec![StoredChainLink { name: name.to_owned(), time_s: None, bytes: Some(bytes) }];
     Ok(storage.list(name)?.remove(name).map(full_backup))
 }
 

@@ -135,8 +135,9 @@ pub struct ChainCut {
     pub nodes: Vec<(NodeRef, ChainPins)>,
 }
 
-/// The id of a link's pins. It differs from that of their cut, because they outlive the cut's snapshots.
-pub fn link_pin(cut: u64) -> PinId {
+/// The id of a chain link's pins. It differs from that of their cut, because they outlive the cut's
+/// snapshots.
+pub fn chain_link_pin(cut: u64) -> PinId {
     PinId { backup: !cut, round: 0 }
 }
 

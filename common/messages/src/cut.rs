@@ -102,7 +102,7 @@ pub enum CutMessage {
     Open(u64, ClientSnapshotTerms),
     /// Replies to `Open`.
     Opened(ClientSnapshotId),
-    /// Tells the gateway why this reader or this request for a link still waits.
+    /// Tells the gateway why this reader or this request for a chain link still waits.
     Waiting(u64, CutObstacle),
     /// From the coordinator: holds back proposals for at most this time, and pins the partitions that the
     /// receiver leads.
@@ -119,15 +119,15 @@ pub enum CutMessage {
     Abort(u64),
     /// From a gateway: ends a snapshot.
     Release(ClientSnapshotId),
-    /// From a gateway to the coordinator, repeatedly: asks for the cut of a link. The number identifies the
-    /// request.
-    OpenLink(u64),
-    /// Replies to `OpenLink`.
-    LinkOpened(u64, ChainCut),
+    /// From a gateway to the coordinator, repeatedly: asks for the cut of a chain link. The number identifies
+    /// the request.
+    OpenChainLink(u64),
+    /// Replies to `OpenChainLink`.
+    ChainLinkOpened(u64, ChainCut),
     /// Like `Pin`, and also makes a backup's pins. If the flag is set, the partitions postpone their moves.
-    PinLink(u64, Duration, bool),
-    /// Like `Confirmed`, after `PinLink`.
-    LinkConfirmed(u64, ChainPins, Duration),
+    PinChainLink(u64, Duration, bool),
+    /// Like `Confirmed`, after `PinChainLink`.
+    ChainLinkConfirmed(u64, ChainPins, Duration),
 }
 
 impl CutMessage {
@@ -139,11 +139,11 @@ impl CutMessage {
             }
             CutMessage::Confirm(_, second) => 24 * second.committed.len() + 32 * second.readers.len(),
             CutMessage::Confirmed(_, partitions, _) => partitions.wire_bytes(),
-            CutMessage::LinkOpened(_, cut) => cut.nodes.iter().map(|(_, pins)| pins.wire_bytes()).sum(),
-            CutMessage::LinkConfirmed(_, pins, _) => pins.wire_bytes(),
+            CutMessage::ChainLinkOpened(_, cut) => cut.nodes.iter().map(|(_, pins)| pins.wire_bytes()).sum(),
+            CutMessage::ChainLinkConfirmed(_, pins, _) => pins.wire_bytes(),
             CutMessage::Open(..)
-            | CutMessage::OpenLink(_)
-            | CutMessage::PinLink(..)
+            | CutMessage::OpenChainLink(_)
+            | CutMessage::PinChainLink(..)
             | CutMessage::Opened(_)
             | CutMessage::Waiting(..)
             | CutMessage::Pin(..)

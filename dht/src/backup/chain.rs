@@ -1,8 +1,8 @@
 //! Incremental backups: opens the stream of the next backup in a chain, and *probes* whether there is
 //! anything new to back up.
 //!
-//! The client gets a position with each link, which says where each partition's log stood at the cut, in one
-//! *mark* per partition. It passes the position back as `since` for the next one.
+//! The client gets a position with each chain link, which says where each partition's log stood at the cut,
+//! in one *mark* per partition. It passes the position back as `since` for the next one.
 //!
 //! One position *leads to* another if the ring got there by its logs alone. A restore, the forced recovery of
 //! a lost quorum, and the *repair* of a replica that differed from the others change data without new
@@ -120,7 +120,7 @@ pub(super) fn open(
         Sources::Entries(sources)
     };
     streams.insert(ctx, cut.pin, holders(cut), sources);
-    Ok(BackupReply::LinkBegun {
+    Ok(BackupReply::ChainLinkBegun {
         backup: cut.pin.backup,
         version_max: position.marks.iter().map(|mark| mark.version).max().unwrap_or(0),
         entries_estimate: partitions.values().map(|progress| progress.entries).fold(0, u64::saturating_add),

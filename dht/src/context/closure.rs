@@ -70,7 +70,7 @@ fn begins_ordinary_backup(request: &Request) -> bool {
     let Request::Backup(step) = request else { return false };
     matches!(
         **step,
-        BackupRequest::Begin | BackupRequest::BeginCollection { .. } | BackupRequest::BeginLink { .. }
+        BackupRequest::Begin | BackupRequest::BeginCollection { .. } | BackupRequest::BeginChainLink { .. }
     )
 }
 

@@ -14,19 +14,19 @@
 //! decisions in the first phase, and learn in the second which of those transactions have committed.
 //!
 //! Invariants:
-//! 1. A snapshot or a link gets only a cut whose second phase began after its request had arrived.
+//! 1. A snapshot or a chain link gets only a cut whose second phase began after its request had arrived.
 //! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every
 //!    partition. All of them had their pinned state when that phase began.
 //! 3. A node confirms only the pins that it has reported in the first phase, since other pins may have other
 //!    locks and decisions.
 
-use super::opening::{LINKS_MAX, REPEAT_INTERVAL};
+use super::opening::{CHAIN_LINKS_MAX, REPEAT_INTERVAL};
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, ring_members, send};
 use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::HOLD_MAX;
 use core::time::Duration;
-use messages::chain::{ChainCut, ChainPins, link_pin};
+use messages::chain::{ChainCut, ChainPins, chain_link_pin};
 use messages::cut::{
     ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
@@ -50,9 +50,9 @@ struct Reader {
     asked_at: Time,
 }
 
-/// A request for a link that waits for a cut.
+/// A request for a chain link that waits for a cut.
 #[derive(Debug)]
-struct LinkRequest {
+struct ChainLinkRequest {
     gateway: NodeRef,
     /// The gateway's id for the request.
     number: u64,
@@ -73,8 +73,8 @@ struct CutAttempt {
     /// Its random id.
     cut: u64,
     phase: CutPhase,
-    /// If the cut is for the first of the waiting links, the pins that are confirmed so far.
-    link: Option<ChainCut>,
+    /// If the cut is for the first of the waiting chain links, the pins that are confirmed so far.
+    chain_link: Option<ChainCut>,
     /// The nodes that have yet to reply in this phase.
     awaited: BTreeMap<NodeId, NodeRef>,
     /// The partitions that no reply in this phase has named.
@@ -93,13 +93,13 @@ pub(super) struct CutCoordinator {
     /// By the id that their gateways have chosen.
     readers: BTreeMap<u64, Reader>,
     /// The oldest first.
-    links: VecDeque<LinkRequest>,
+    chain_links: VecDeque<ChainLinkRequest>,
     attempt: Option<CutAttempt>,
     /// The latest snapshots that were answered. A gateway may repeat its request before that answer arrives,
     /// and gets it again.
     opened: VecDeque<ClientSnapshotId>,
-    /// The same for the latest link, with the number of its request.
-    opened_link: Option<(u64, ChainCut)>,
+    /// The same for the latest chain link, with the number of its request.
+    opened_chain_link: Option<(u64, ChainCut)>,
     /// No cut begins before this time, so that holds do not starve writes.
     paused_until: Time,
     /// Why the last cut has failed, or `Pause` if it has not. Gateways get it as the reason why their
@@ -135,15 +135,16 @@ impl CutCoordinator {
         }
     }
 
-    /// Queues a request for a link, or answers its repetition.
-    pub(super) fn on_open_link(&mut self, ctx: &mut Context, gateway: NodeRef, number: u64) {
-        if let Some(known) = self.links.iter_mut().find(|link| link.number == number) {
+    /// Queues a request for a chain link, or answers its repetition.
+    pub(super) fn on_open_chain_link(&mut self, ctx: &mut Context, gateway: NodeRef, number: u64) {
+        if let Some(known) = self.chain_links.iter_mut().find(|chain_link| chain_link.number == number) {
             known.asked_at = ctx.now;
             send(ctx, gateway, CutMessage::Waiting(number, self.obstacle));
-        } else if let Some((_, cut)) = self.opened_link.as_ref().filter(|(opened, _)| *opened == number) {
-            send(ctx, gateway, CutMessage::LinkOpened(number, cut.clone()));
-        } else if self.links.len() < LINKS_MAX {
-            self.links.push_back(LinkRequest { gateway, number, asked_at: ctx.now });
+        } else if let Some((_, cut)) = self.opened_chain_link.as_ref().filter(|(opened, _)| *opened == number)
+        {
+            send(ctx, gateway, CutMessage::ChainLinkOpened(number, cut.clone()));
+        } else if self.chain_links.len() < CHAIN_LINKS_MAX {
+            self.chain_links.push_back(ChainLinkRequest { gateway, number, asked_at: ctx.now });
         } else {
             send(ctx, gateway, CutMessage::Waiting(number, CutObstacle::TooMany));
         }
@@ -171,19 +172,20 @@ impl CutCoordinator {
         // Every member that is not known to be down may lead a partition.
         let nodes = ring_members(ctx).into_iter().filter(|node| ctx.member(node.id).votes(Vote::Possibly));
         let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
-        let link = (!self.links.is_empty()).then(|| ChainCut { pin: link_pin(cut), nodes: Vec::new() });
+        let chain_link =
+            (!self.chain_links.is_empty()).then(|| ChainCut { pin: chain_link_pin(cut), nodes: Vec::new() });
         // Moving a partition to other nodes adds to its log even during a hold, which fails the cut with
-        // `Changed`. After such a failure, a link's cut asks the leaders to postpone their moves.
+        // `Changed`. After such a failure, a chain link's cut asks the leaders to postpone their moves.
         let postpones_moves = self.obstacle == CutObstacle::Changed;
-        let message = match link {
-            Some(_) => CutMessage::PinLink(cut, hold, postpones_moves),
+        let message = match chain_link {
+            Some(_) => CutMessage::PinChainLink(cut, hold, postpones_moves),
             None => CutMessage::Pin(cut, hold),
         };
         awaited.values().for_each(|node| send(ctx, *node, message.clone()));
         self.attempt = Some(CutAttempt {
             cut,
             phase: CutPhase::Pin(Vec::new()),
-            link,
+            chain_link,
             awaited,
             missing: ctx.partitions.all().collect(),
             began: ctx.now,
@@ -220,9 +222,9 @@ impl CutCoordinator {
         attempt.hold = attempt.hold.min(ctx.now.since(attempt.began));
         self.pin_time = attempt.hold;
         // A node limits its open cuts, and refuses a further one with `TooMany`. It does not apply that limit
-        // to a link's cut. So after such a refusal, readers must not share a link's cut, or they would get
-        // around the limit.
-        let admits_readers = attempt.link.is_none() || self.obstacle != CutObstacle::TooMany;
+        // to a chain link's cut. So after such a refusal, readers must not share a chain link's cut, or they
+        // would get around the limit.
+        let admits_readers = attempt.chain_link.is_none() || self.obstacle != CutObstacle::TooMany;
         let readers = admits_readers.then_some(&self.readers).into_iter().flatten();
         let readers: Vec<_> = readers.map(|(id, reader)| (*id, reader.terms)).collect();
         attempt.phase = CutPhase::Confirm(readers.iter().map(|(id, _)| *id).collect());
@@ -247,9 +249,9 @@ impl CutCoordinator {
         }
     }
 
-    /// Like `on_confirmed`, for a link's cut. It also records which node has which pins, so that the backup
-    /// can read them.
-    pub(super) fn on_link_confirmed(
+    /// Like `on_confirmed`, for a chain link's cut. It also records which node has which pins, so that the
+    /// backup can read them.
+    pub(super) fn on_chain_link_confirmed(
         &mut self,
         ctx: &mut Context,
         from: NodeRef,
@@ -262,9 +264,9 @@ impl CutCoordinator {
         if let Some(attempt) = &mut self.attempt
             && attempt.cut == cut
             && attempt.awaited.contains_key(&from.id)
-            && let Some(link) = &mut attempt.link
+            && let Some(chain_link) = &mut attempt.chain_link
         {
-            link.nodes.push((from, pins));
+            chain_link.nodes.push((from, pins));
         }
         self.on_confirmed(ctx, from, cut, &partitions, pause);
     }
@@ -291,9 +293,10 @@ impl CutCoordinator {
         }
     }
 
-    /// Ends the attempt after every partition is confirmed, and gives the cut to its readers and its link.
+    /// Ends the attempt after every partition is confirmed, and gives the cut to its readers and its chain
+    /// link.
     fn succeed(&mut self, ctx: &mut Context) {
-        let Some(CutAttempt { cut, phase: CutPhase::Confirm(readers), link, .. }) = self.attempt.take()
+        let Some(CutAttempt { cut, phase: CutPhase::Confirm(readers), chain_link, .. }) = self.attempt.take()
         else {
             return;
         };
@@ -303,11 +306,11 @@ impl CutCoordinator {
             self.opened.push_front(ClientSnapshotId { cut, reader });
             send(ctx, gateway, CutMessage::Opened(ClientSnapshotId { cut, reader }));
         }
-        if let Some(link) = link
-            && let Some(LinkRequest { gateway, number, .. }) = self.links.pop_front()
+        if let Some(chain_link) = chain_link
+            && let Some(ChainLinkRequest { gateway, number, .. }) = self.chain_links.pop_front()
         {
-            send(ctx, gateway, CutMessage::LinkOpened(number, link.clone()));
-            self.opened_link = Some((number, link));
+            send(ctx, gateway, CutMessage::ChainLinkOpened(number, chain_link.clone()));
+            self.opened_chain_link = Some((number, chain_link));
         }
         self.obstacle = CutObstacle::Pause;
     }
@@ -335,13 +338,14 @@ impl CutCoordinator {
         let pause = held * PAUSE_FACTOR + ctx.jitter(2 * PAUSE_MIN + held);
         self.extend_pause(ctx, pause);
         self.obstacle = obstacle;
-        // A node has no room for the link's pins. Every cut would be for that link and fail, so the link
-        // leaves the queue. The snapshots then get their cuts until the link's gateway asks again.
-        if attempt.link.is_some()
+        // A node has no room for the chain link's pins. Every cut would be for that chain link and fail, so
+        // the chain link leaves the queue. The snapshots then get their cuts until the chain link's gateway
+        // asks again.
+        if attempt.chain_link.is_some()
             && obstacle == CutObstacle::TooMany
-            && let Some(link) = self.links.pop_front()
+            && let Some(chain_link) = self.chain_links.pop_front()
         {
-            send(ctx, link.gateway, CutMessage::Waiting(link.number, obstacle));
+            send(ctx, chain_link.gateway, CutMessage::Waiting(chain_link.number, obstacle));
         }
     }
 
@@ -356,14 +360,14 @@ impl CutCoordinator {
         // A gateway repeats its request every `REPEAT_INTERVAL`. One that is silent for two of them has
         // probably given up, and would never release its snapshot.
         self.readers.retain(|_, reader| ctx.now.since(reader.asked_at) <= 2 * REPEAT_INTERVAL);
-        self.links.retain(|link| ctx.now.since(link.asked_at) <= 2 * REPEAT_INTERVAL);
+        self.chain_links.retain(|chain_link| ctx.now.since(chain_link.asked_at) <= 2 * REPEAT_INTERVAL);
         if self.has_waiting_requests() {
             self.begin_pin_phase(ctx);
         }
     }
 
     fn has_waiting_requests(&self) -> bool {
-        !self.readers.is_empty() || !self.links.is_empty()
+        !self.readers.is_empty() || !self.chain_links.is_empty()
     }
 
     pub(super) fn next_timeout(&self) -> Option<Time> {

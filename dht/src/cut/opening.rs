@@ -22,14 +22,14 @@ use std::collections::BTreeMap;
 /// The time between two repetitions.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The most links that wait at one node.
-pub(super) const LINKS_MAX: usize = 8;
+/// The most chain links that wait at one node.
+pub(super) const CHAIN_LINKS_MAX: usize = 8;
 
 /// A request that waits for a cut.
 #[derive(Debug)]
 struct Opening<T> {
     request: RequestId,
-    /// A snapshot's TTL and user, or the position from which a link starts.
+    /// A snapshot's TTL and user, or the position from which a chain link starts.
     terms: T,
     deadline: Time,
     /// Why no cut was taken yet. It is `NoLeader` until the coordinator names a reason.
@@ -41,9 +41,9 @@ struct Opening<T> {
 pub(super) struct Openings {
     /// The requests for snapshots.
     waiting: BTreeMap<u64, Opening<ClientSnapshotTerms>>,
-    /// The requests for links. An incremental one has the position in the chain after which it saves the
-    /// changes.
-    links: BTreeMap<u64, Opening<Option<ChainPosition>>>,
+    /// The requests for chain links. An incremental one has the position in the chain after which it saves
+    /// the changes.
+    chain_links: BTreeMap<u64, Opening<Option<ChainPosition>>>,
     /// When all requests are next repeated.
     wake_at: Option<Time>,
 }
@@ -55,8 +55,8 @@ fn coordinator(ctx: &Context) -> NodeRef {
     best.filter(|node| ctx.member(node.id).is_responsive()).unwrap_or(ctx.me)
 }
 
-/// The error for a link that this obstacle has held up until its deadline.
-fn link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
+/// The error for a chain link that this obstacle has held up until its deadline.
+fn chain_link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
     match obstacle {
         CutObstacle::Pause | CutObstacle::Changed => BackupError::NoConsistentCut,
         CutObstacle::Restoring => BackupError::Restoring,
@@ -88,14 +88,19 @@ impl Openings {
         send(ctx, coordinator(ctx), CutMessage::Open(reader, terms));
     }
 
-    /// Starts to open a link, unless too many wait.
-    pub(super) fn begin_link(&mut self, ctx: &mut Context, request: RequestId, since: Option<ChainPosition>) {
-        if self.links.len() >= LINKS_MAX {
+    /// Starts to open a chain link, unless too many wait.
+    pub(super) fn begin_chain_link(
+        &mut self,
+        ctx: &mut Context,
+        request: RequestId,
+        since: Option<ChainPosition>,
+    ) {
+        if self.chain_links.len() >= CHAIN_LINKS_MAX {
             return ctx.reply(request, Reply::Backup(Box::new(Err(BackupError::Failed(Failure::Busy)))));
         }
         let (number, opening) = self.prepare(ctx, request, since);
-        self.links.insert(number, opening);
-        send(ctx, coordinator(ctx), CutMessage::OpenLink(number));
+        self.chain_links.insert(number, opening);
+        send(ctx, coordinator(ctx), CutMessage::OpenChainLink(number));
     }
 
     /// Gives a request its number and its deadline, and starts the repetitions.
@@ -107,14 +112,15 @@ impl Openings {
     }
 
     fn stop_if_idle(&mut self) {
-        if self.waiting.is_empty() && self.links.is_empty() {
+        if self.waiting.is_empty() && self.chain_links.is_empty() {
             self.wake_at = None;
         }
     }
 
-    /// Removes a link's request whose cut was taken, and returns it so that the caller can start the backup.
-    pub(super) fn take_link(&mut self, number: u64) -> Option<(RequestId, Option<ChainPosition>)> {
-        let opening = self.links.remove(&number)?;
+    /// Removes a chain link's request whose cut was taken, and returns it so that the caller can start the
+    /// backup.
+    pub(super) fn take_chain_link(&mut self, number: u64) -> Option<(RequestId, Option<ChainPosition>)> {
+        let opening = self.chain_links.remove(&number)?;
         self.stop_if_idle();
         Some((opening.request, opening.terms))
     }
@@ -127,10 +133,10 @@ impl Openings {
     }
 
     /// Records why the coordinator has taken no cut yet, for the reply at the deadline. `reader` may also be
-    /// a link's number.
+    /// a chain link's number.
     pub(super) fn on_waiting(&mut self, reader: u64, obstacle: CutObstacle) {
         self.waiting.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
-        self.links.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
+        self.chain_links.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
     }
 
     /// Repeats the requests. One whose deadline comes before the next repetition is answered now, so that no
@@ -150,12 +156,12 @@ impl Openings {
             send(ctx, to, CutMessage::Open(*reader, opening.terms));
             self.wake_at = Some(next);
         }
-        for (_, opening) in self.links.extract_if(.., |_, opening| opening.deadline < next) {
-            let error = link_error(ctx, opening.obstacle);
+        for (_, opening) in self.chain_links.extract_if(.., |_, opening| opening.deadline < next) {
+            let error = chain_link_error(ctx, opening.obstacle);
             ctx.reply(opening.request, Reply::Backup(Box::new(Err(error))));
         }
-        for number in self.links.keys() {
-            send(ctx, to, CutMessage::OpenLink(*number));
+        for number in self.chain_links.keys() {
+            send(ctx, to, CutMessage::OpenChainLink(*number));
             self.wake_at = Some(next);
         }
     }

@@ -13,7 +13,7 @@
 //! | `on_pin` begins the hold | `Pinning` | |
 //! | the entries from before the hold are decided, and all partitions are pinned | `Pinned` | `Pinned` |
 //! | `on_confirm` ends the hold | `Confirming` | |
-//! | quorums have confirmed that this node leads (the *leadership checks*) | open | `Confirmed` or `LinkConfirmed` |
+//! | quorums have confirmed that this node leads (the *leadership checks*) | open | `Confirmed` or `ChainLinkConfirmed` |
 //!
 //! A transaction's writes wait in its locks until it commits. So the first reply lists the pinned locks and
 //! commit decisions, and the coordinator's confirmation says which of those locks belong to committed
@@ -26,7 +26,7 @@
 //!    coordinator.
 //! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory
 //!    is short.
-//! 4. If a cut fails before it is open, a link's pins are dropped too. Once it is open, only the backup
+//! 4. If a cut fails before it is open, a chain link's pins are dropped too. Once it is open, only the backup
 //!    releases them.
 //! 5. Failed cuts postpone moves for at most half of the time.
 
@@ -37,7 +37,7 @@ use crate::partition::{HOLD_MAX, Partition};
 use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
 use core::time::Duration;
-use messages::chain::{ChainPins, link_pin};
+use messages::chain::{ChainPins, chain_link_pin};
 use messages::cut::{
     CLIENT_SNAPSHOT_TTL_MAX, CUTS_MAX, ClientSnapshotId, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
@@ -62,15 +62,15 @@ const MOVES_WAIT_RENEWED_MAX: Duration = Duration::from_secs(20);
 pub(super) enum CutPurpose {
     Snapshots,
     /// A backup of a chain. Snapshots may share its cut.
-    Link {
+    ChainLink {
         /// Whether moves of replicas to other nodes wait, because they add log entries even during a hold.
         postpones_moves: bool,
     },
 }
 
-/// The partitions that a link has pinned, each with the log position from which the next backup of the chain
-/// continues.
-type LinkPartitions = Vec<(PartitionId, PartitionProgress)>;
+/// The partitions that a chain link has pinned, each with the log position from which the next backup of the
+/// chain continues.
+type ChainLinkPartitions = Vec<(PartitionId, PartitionProgress)>;
 
 /// How far the current cut has come.
 #[derive(Debug)]
@@ -107,8 +107,8 @@ struct Participation {
     cut: u64,
     coordinator: NodeRef,
     led: Vec<LedPartition>,
-    /// Set if the cut is for a link.
-    link: Option<LinkPartitions>,
+    /// Set if the cut is for a chain link.
+    chain_link: Option<ChainLinkPartitions>,
     stage: Stage,
     hold_began: Time,
     /// `None` once the hold has ended.
@@ -172,10 +172,10 @@ fn hold_id(cut: u64) -> PinId {
     PinId { backup: cut, round: 0 }
 }
 
-/// The backup id under which a link's pins are kept. The snapshots' pins are kept under the id of the cut
-/// itself.
-fn link_pins_id(cut: u64) -> u64 {
-    link_pin(cut).backup
+/// The backup id under which a chain link's pins are kept. The snapshots' pins are kept under the id of the
+/// cut itself.
+fn chain_link_pins_id(cut: u64) -> u64 {
+    chain_link_pin(cut).backup
 }
 
 /// Whether a partition has yet to decide the entries that were proposed before the hold.
@@ -185,14 +185,14 @@ fn is_draining(replicas: &Replicas, LedPartition { id, last }: LedPartition) -> 
 
 /// Pins one partition, and adds its locks and commit decisions to `pins`. A partition that cannot be pinned
 /// is left out.
-fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPartitions>) {
+fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, chain_link: Option<&mut ChainLinkPartitions>) {
     if !p.log.is_leader() || p.records.is_restoring() || p.has_undecided_listing() {
         return;
     }
     let (partition, index) = (p.id, p.log.chosen());
-    if let Some(link) = link {
-        let Some(progress) = p.records.pin_for_link(link_pin(cut), index) else { return };
-        link.push((partition, progress));
+    if let Some(chain_link) = chain_link {
+        let Some(progress) = p.records.pin_for_chain_link(chain_link_pin(cut), index) else { return };
+        chain_link.push((partition, progress));
     }
     let summary = p.records.pin_for_cut(cut, index);
     pins.partitions.insert(partition);
@@ -215,11 +215,11 @@ impl CutParticipant {
         if self.has_seen(replicas, cut) {
             return;
         }
-        let is_link = purpose != CutPurpose::Snapshots;
+        let is_chain_link = purpose != CutPurpose::Snapshots;
         // Each replica keeps a log of the keys that have changed, from which the next incremental backup is
         // read. `is_watched` raises the memory limit of those logs. It is set even if this node leads
         // nothing, since it may lead by then.
-        ctx.memory.is_watched |= is_link;
+        ctx.memory.is_watched |= is_chain_link;
         let leading = replicas.iter().filter(|p| p.log.is_leader());
         let mut led: Vec<_> = leading.map(|p| LedPartition { id: p.id, last: p.log.last() }).collect();
         if led.is_empty() {
@@ -227,7 +227,7 @@ impl CutParticipant {
         }
         let hold = hold.min(HOLD_MAX);
         self.last_hold = Some((cut, hold));
-        if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
+        if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_chain_link) {
             return send(ctx, coordinator, CutMessage::Refused(cut, obstacle, pause));
         }
         // A cut that is still in progress is an obstacle only during its hold. After that, the new cut
@@ -240,7 +240,7 @@ impl CutParticipant {
             let Some(p) = replicas.get_mut(partition.id) else { continue };
             p.abort_listings(ctx);
             p.begin_hold(hold_id(cut), until);
-            if matches!(purpose, CutPurpose::Link { postpones_moves: true }) {
+            if matches!(purpose, CutPurpose::ChainLink { postpones_moves: true }) {
                 p.postpone_moves(ctx, until);
             }
             if p.log.last() > partition.last {
@@ -248,15 +248,16 @@ impl CutParticipant {
                 replicas.mark_unsent(partition.id);
             }
         }
-        if is_link {
-            // This sets a deadline at which the link's pins are dropped if the backup does not use them.
-            replicas.expect_pins(ctx, link_pins_id(cut));
+        if is_chain_link {
+            // This sets a deadline at which the chain link's pins are dropped if the backup does not use
+            // them.
+            replicas.expect_pins(ctx, chain_link_pins_id(cut));
         }
         self.current = Some(Participation {
             cut,
             coordinator,
             led,
-            link: is_link.then(Vec::new),
+            chain_link: is_chain_link.then(Vec::new),
             stage: Stage::Pinning {
                 done_count: 0,
                 pins: CutPins { nonce: ctx.next_id(), ..CutPins::default() },
@@ -273,12 +274,17 @@ impl CutParticipant {
     fn has_seen(&self, replicas: &Replicas, cut: u64) -> bool {
         self.current.as_ref().is_some_and(|current| current.cut == cut)
             || self.open.iter().any(|open| open.cut == cut)
-            || replicas.knows_backup(link_pins_id(cut))
+            || replicas.knows_backup(chain_link_pins_id(cut))
     }
 
     /// Why this node takes part in no cut now, and for how long.
-    fn obstacle(&self, ctx: &Context, replicas: &Replicas, is_link: bool) -> Option<(CutObstacle, Duration)> {
-        let has_room = || match is_link {
+    fn obstacle(
+        &self,
+        ctx: &Context,
+        replicas: &Replicas,
+        is_chain_link: bool,
+    ) -> Option<(CutObstacle, Duration)> {
+        let has_room = || match is_chain_link {
             true => replicas.iter().all(|p| !p.log.is_leader() || p.records.has_room_for_backup()),
             false => self.open.len() < CUTS_MAX,
         };
@@ -341,13 +347,13 @@ impl CutParticipant {
 
     /// Pins or confirms the partitions that are ready for it, and replies after the last one.
     fn advance(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let Some(Participation { cut, coordinator, led, link, stage, .. }) = &mut self.current else {
+        let Some(Participation { cut, coordinator, led, chain_link, stage, .. }) = &mut self.current else {
             return;
         };
         match stage {
             Stage::Pinning { done_count, pins } => {
                 while let Some(next) = led.get(*done_count).filter(|next| !is_draining(replicas, **next)) {
-                    replicas.change(next.id, |p| pin(p, *cut, pins, link.as_mut()));
+                    replicas.change(next.id, |p| pin(p, *cut, pins, chain_link.as_mut()));
                     *done_count += 1;
                 }
                 if *done_count == led.len() {
@@ -374,7 +380,7 @@ impl CutParticipant {
     /// Completes the current cut: keeps the confirmed pins, registers its snapshots, and replies to the
     /// coordinator.
     fn open_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let Some(Participation { cut, coordinator, led, link, stage, .. }) = self.current.take() else {
+        let Some(Participation { cut, coordinator, led, chain_link, stage, .. }) = self.current.take() else {
             return;
         };
         let Stage::Confirming { confirmation, confirmed, .. } = stage else { return };
@@ -390,24 +396,24 @@ impl CutParticipant {
             }
         };
         resolve_pins(cut);
-        if link.is_some() {
-            resolve_pins(link_pins_id(cut));
+        if chain_link.is_some() {
+            resolve_pins(chain_link_pins_id(cut));
         }
         // A replica that has moved away during the cut may be neither confirmed nor resolved.
         replicas.unpin_former(ctx, cut);
-        // `obstacle` does not apply `CUTS_MAX` to a link, so its cut may exceed that limit. It then registers
-        // no snapshots, and they cannot be read here.
+        // `obstacle` does not apply `CUTS_MAX` to a chain link, so its cut may exceed that limit. It then
+        // registers no snapshots, and they cannot be read here.
         let readers_max = if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 };
         let readers = readers.into_iter().take(readers_max).map(|(id, terms)| {
             (id, Reader { ends_at: ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), user: terms.user })
         });
         self.open.push(OpenCut::new(ctx.now, cut, readers.collect()));
         let pause = self.paused_until.since(ctx.now);
-        let reply = if let Some(mut partitions) = link {
+        let reply = if let Some(mut partitions) = chain_link {
             partitions.retain(|(id, _)| confirmed.contains(*id));
             // Repairing a damaged replica changes values but not their versions, so the backup has to learn
             // of the latest repair.
-            CutMessage::LinkConfirmed(cut, ChainPins { partitions, repair: ctx.last_repair }, pause)
+            CutMessage::ChainLinkConfirmed(cut, ChainPins { partitions, repair: ctx.last_repair }, pause)
         } else {
             CutMessage::Confirmed(cut, confirmed, pause)
         };
@@ -443,8 +449,8 @@ impl CutParticipant {
             self.postpone_moves(ctx, hold);
         }
         self.drop_cut(ctx, replicas, cut);
-        if replicas.knows_backup(link_pins_id(cut)) {
-            replicas.unpin(ctx, link_pins_id(cut));
+        if replicas.knows_backup(chain_link_pins_id(cut)) {
+            replicas.unpin(ctx, chain_link_pins_id(cut));
         }
     }
 
@@ -466,13 +472,13 @@ impl CutParticipant {
         self.moves_run_until = until + until.since(self.moves_waiting_since);
     }
 
-    /// Forgets a current or an open cut, and frees its pins. Those of a link stay if the cut was open
+    /// Forgets a current or an open cut, and frees its pins. Those of a chain link stay if the cut was open
     /// (invariant 4).
     fn drop_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
         if self.current.as_ref().is_some_and(|current| current.cut == cut) {
             self.end_hold(ctx, replicas);
-            if self.current.take().is_some_and(|current| current.link.is_some()) {
-                replicas.unpin(ctx, link_pins_id(cut));
+            if self.current.take().is_some_and(|current| current.chain_link.is_some()) {
+                replicas.unpin(ctx, chain_link_pins_id(cut));
             }
             replicas.unpin(ctx, cut);
         } else if let Some(position) = self.open.iter().position(|open| open.cut == cut) {

@@ -120,7 +120,7 @@ struct SentPoll {
 /// is_shared_answered   false             true           false   false             true
 /// ```
 #[derive(Debug, Default)]
-struct Link {
+struct PolledNode {
     sent: Option<SentPoll>,
     /// Whether the node's last poll was a shared one, and was answered. It stays true while a further shared
     /// poll is in flight. If it is false, the next poll must be a shared one (invariant 3) that the node
@@ -160,7 +160,7 @@ pub(super) struct Feed {
     // What the feed knows of the ring.
     /// One *lane* for each partition: its leader, the shared position (`reached`) and the kept events.
     lanes: Lanes,
-    links: BTreeMap<NodeId, Link>,
+    polled_nodes: BTreeMap<NodeId, PolledNode>,
 
     // Timers and scheduling.
     /// When the next *round* runs, which sends each node the poll that is due.
@@ -193,7 +193,7 @@ impl Feed {
             awaiting: BTreeSet::new(),
             interests: Interests::default(),
             lanes: Lanes::default(),
-            links: BTreeMap::new(),
+            polled_nodes: BTreeMap::new(),
             next_round: None,
             next_check: None,
             next_naming: None,
@@ -226,7 +226,7 @@ impl Feed {
 
     /// Whether the poll with this id is in flight to this node.
     pub(super) fn awaits(&self, node: NodeId, id: u64) -> bool {
-        self.links.get(&node).and_then(|link| link.sent.as_ref()).is_some_and(|sent| sent.id == id)
+        self.polled_nodes.get(&node).and_then(|polled| polled.sent.as_ref()).is_some_and(|sent| sent.id == id)
     }
 
     /// Takes a new request, and wakes the feed if it rests.
@@ -260,7 +260,7 @@ impl Feed {
     /// (invariant 1).
     fn on_prefixes_widened(&mut self) {
         self.lanes.forget_events();
-        for sent in self.links.values_mut().filter_map(|link| link.sent.as_mut()) {
+        for sent in self.polled_nodes.values_mut().filter_map(|polled| polled.sent.as_mut()) {
             sent.is_outdated = true;
             if let Purpose::Shared { lacks_prefixes } = &mut sent.purpose {
                 *lacks_prefixes = true;
@@ -376,15 +376,15 @@ impl Feed {
     /// Stops all polls until the next request arrives.
     fn rest(&mut self) {
         self.lanes.forget_events();
-        (self.next_check, self.links, self.interests) = (None, BTreeMap::new(), Interests::default());
+        (self.next_check, self.polled_nodes, self.interests) = (None, BTreeMap::new(), Interests::default());
     }
 
-    /// Gives up the polls that are overdue, and the links to nodes that are not `live`.
+    /// Gives up the polls that are overdue, and forgets the nodes that are not `live`.
     fn give_up_lost_polls(&mut self, now: Time, live: &BTreeSet<NodeId>) {
-        self.links.retain(|node, link| {
+        self.polled_nodes.retain(|node, polled| {
             let is_lost = |sent: &mut SentPoll| sent.overdue_at <= now || !live.contains(node);
-            if let Some(sent) = link.sent.take_if(is_lost) {
-                link.is_shared_answered = false;
+            if let Some(sent) = polled.sent.take_if(is_lost) {
+                polled.is_shared_answered = false;
                 if let Purpose::Read(read) = sent.purpose
                     && let Some(request) = self.requests.get_mut(&read.request)
                 {
@@ -438,9 +438,9 @@ impl Feed {
 
     /// Makes the next round replace the long polls in flight.
     fn outdate_polls(&mut self) {
-        self.links
+        self.polled_nodes
             .values_mut()
-            .filter_map(|link| link.sent.as_mut())
+            .filter_map(|polled| polled.sent.as_mut())
             .for_each(|sent| sent.is_outdated = true);
     }
 
@@ -466,9 +466,11 @@ impl Feed {
         if self.awaiting.is_empty() {
             return;
         }
-        for node in Vec::from_iter(self.links.keys().copied()) {
+        for node in Vec::from_iter(self.polled_nodes.keys().copied()) {
             let awaited = self.awaited_at(node);
-            let Some(sent) = self.links.get_mut(&node).and_then(|link| link.sent.as_mut()) else { continue };
+            let Some(sent) = self.polled_nodes.get_mut(&node).and_then(|polled| polled.sent.as_mut()) else {
+                continue;
+            };
             let is_named = |(partition, awaited): (&PartitionId, &Awaited)| {
                 sent.awaited.get(partition).is_some_and(|named| named.or(*awaited) == *named)
             };
@@ -500,14 +502,14 @@ impl Feed {
 
     /// Sends one node its next poll, if that is due. A request may read from `parallel_reads` nodes at once.
     fn send_next_poll(&mut self, ctx: &mut Context, node: NodeRef, parallel_reads: usize) {
-        let link = self.links.entry(node.id).or_default();
+        let polled = self.polled_nodes.entry(node.id).or_default();
         // A poll that is answered at once is never replaced (invariant 2).
-        if link.sent.as_ref().is_some_and(|sent| !sent.waits) {
+        if polled.sent.as_ref().is_some_and(|sent| !sent.waits) {
             return;
         }
-        let (is_shared_answered, next_shared) = (link.is_shared_answered, link.next_shared);
-        let has_long_poll = link.sent.is_some();
-        let is_outdated = link.sent.as_ref().is_some_and(|sent| sent.is_outdated);
+        let (is_shared_answered, next_shared) = (polled.is_shared_answered, polled.next_shared);
+        let has_long_poll = polled.sent.is_some();
+        let is_outdated = polled.sent.as_ref().is_some_and(|sent| sent.is_outdated);
         // A request may send its own poll only after a shared one was answered (invariant 3).
         if is_shared_answered && self.send_own_poll(ctx, node, parallel_reads) {
             return;
@@ -547,7 +549,9 @@ impl Feed {
         if led.is_empty() && sought.is_empty() {
             // There is nothing to ask of this node. That counts as an answered shared poll, so that requests
             // may read from it.
-            let former = self.links.insert(node.id, Link { is_shared_answered: true, ..Link::default() });
+            let former = self
+                .polled_nodes
+                .insert(node.id, PolledNode { is_shared_answered: true, ..PolledNode::default() });
             // Reads were not allowed until now, so `send_next_poll` has not looked for one. If they were, it
             // has found none.
             if former.is_some_and(|former| !former.is_shared_answered) {
@@ -664,10 +668,10 @@ impl Feed {
             (WatchSource::Latest | WatchSource::History(..), _) | (_, Purpose::Start) => {}
         }
         let named = awaited.iter().map(|(partition, awaited)| (*partition, *awaited)).collect();
-        let link = self.links.entry(node.id).or_default();
+        let polled = self.polled_nodes.entry(node.id).or_default();
         // After a request's own poll, the node's next poll has to be a shared one (invariant 3).
-        link.is_shared_answered &= matches!(purpose, Purpose::Shared { .. });
-        link.sent = Some(SentPoll {
+        polled.is_shared_answered &= matches!(purpose, Purpose::Shared { .. });
+        polled.sent = Some(SentPoll {
             id: poll.id,
             purpose,
             led: poll.led.iter().map(|(partition, _)| *partition).collect(),
@@ -694,7 +698,9 @@ impl Feed {
 
     /// Handles the reply to the poll that is in flight to `from`.
     pub(super) fn on_reply(&mut self, ctx: &mut Context, from: NodeId, mut reply: WatchReply) {
-        let Some(sent) = self.links.get_mut(&from).and_then(|link| link.sent.take()) else { return };
+        let Some(sent) = self.polled_nodes.get_mut(&from).and_then(|polled| polled.sent.take()) else {
+            return;
+        };
         reply.reports.retain(|report| report.partition.index() < self.lanes.len());
         self.next_round = Some(ctx.now);
         match &sent.purpose {
@@ -722,7 +728,7 @@ impl Feed {
         lacks_prefixes: bool,
     ) {
         let next_shared = self.next_shared(ctx.now, sent, &reply);
-        self.links.insert(from, Link { sent: None, is_shared_answered: true, next_shared });
+        self.polled_nodes.insert(from, PolledNode { sent: None, is_shared_answered: true, next_shared });
         self.update_leaders(ctx, from, &sent.led, &reply.reports);
         // The requests to look at again: those that get events or fall behind, and all that may now catch up.
         let mut touched = self.readers.clone();

@@ -239,10 +239,10 @@ impl DhtNode {
             Message::ScanReply(_, reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::SweepReply(reply) => self.sweeps.on_previous_reply(ctx, from, *reply),
             Message::Cut(message) => {
-                // A *link* is one backup in a chain of incremental ones. It begins with a cut too, and can go
+                // A chain link begins with a cut too, and can go
                 // on once that is open.
-                if let Some(link) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
-                    self.backups.on_link_opened(ctx, &mut self.gateway, link);
+                if let Some(opened) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
+                    self.backups.on_chain_link_opened(ctx, &mut self.gateway, opened);
                 }
             }
 

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use messages::Message;
 use messages::backup::{BackupOp, BackupOpResult};
-use messages::chain::{ChainCut, ChainPins, ChangesPage, ChangesRequest, DeltaSource, link_pin};
+use messages::chain::{ChainCut, ChainPins, ChangesPage, ChangesRequest, DeltaSource, chain_link_pin};
 use messages::commit::{ItemReservation, PointRead};
 use messages::cut::CutMessage;
 use messages::message::{AttemptResult, PartitionOp};
@@ -71,7 +71,7 @@ pub(crate) fn all() -> Vec<(String, Message)> {
 
 fn of_chains() -> Vec<(&'static str, Message)> {
     let (key, name, time) = (|| Key::new(b"k"), || Key::new(b"c"), Duration::from_millis(80));
-    let (partition, operation, attempt, pin) = (PartitionId(1), 2, 3, link_pin(!9));
+    let (partition, operation, attempt, pin) = (PartitionId(1), 2, 3, chain_link_pin(!9));
     let of = |op| {
         let op = PartitionOp::Backup(Box::new(op));
         Message::Attempt { partition, operation, attempt, waits_for_locks: true, promise_count: 4, op }
@@ -100,10 +100,13 @@ fn of_chains() -> Vec<(&'static str, Message)> {
         BackupChange::List(ListedScope::Leases(name())),
     ];
     vec![
-        ("open-link", cut(CutMessage::OpenLink(1))),
-        ("link-opened", cut(CutMessage::LinkOpened(1, ChainCut { pin, nodes: vec![(node, pins.clone())] }))),
-        ("pin-link", cut(CutMessage::PinLink(1, time, true))),
-        ("link-confirmed", cut(CutMessage::LinkConfirmed(1, pins, time))),
+        ("open-link", cut(CutMessage::OpenChainLink(1))),
+        (
+            "link-opened",
+            cut(CutMessage::ChainLinkOpened(1, ChainCut { pin, nodes: vec![(node, pins.clone())] })),
+        ),
+        ("pin-link", cut(CutMessage::PinChainLink(1, time, true))),
+        ("link-confirmed", cut(CutMessage::ChainLinkConfirmed(1, pins, time))),
         ("progress", of(BackupOp::Progress)),
         ("progress-reply", reply(BackupOpResult::Progress { progress, repair: Some(10) })),
         ("changes-from-start", request(DeltaCursor::Start)),

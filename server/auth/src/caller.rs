@@ -575,7 +575,7 @@ impl Caller {
             BackupRequest::Begin | BackupRequest::BeginPartial { .. } => {
                 (Permission::Read(&[]), "backup", true)
             }
-            BackupRequest::BeginLink { .. }
+            BackupRequest::BeginChainLink { .. }
             | BackupRequest::Probe { .. }
             | BackupRequest::Next { .. }
             | BackupRequest::End { .. } => (Permission::Read(&[]), "backup", false),

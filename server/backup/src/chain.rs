@@ -43,14 +43,14 @@ pub trait ChainFiles {
 
 /// A link that could not be read.
 #[derive(Clone, Debug)]
-pub struct BrokenLink {
+pub struct BrokenChainLink {
     /// Its number.
     pub number: u32,
     /// The error, which names the file.
     pub error: Diagnostic,
 }
 
-impl BrokenLink {
+impl BrokenChainLink {
     /// Whether the link itself is at fault, and not the way to it.
     pub fn is_lasting(&self) -> bool {
         DAMAGE.contains(&self.error.code) || REFUSALS.contains(&self.error.code)
@@ -105,14 +105,14 @@ impl Chain {
     }
 
     /// The error that a pass would give, for a fault that the caller has found.
-    pub fn explain(&self, broken: BrokenLink) -> Diagnostic {
+    pub fn explain(&self, broken: BrokenChainLink) -> Diagnostic {
         self.0.explain(broken)
     }
 }
 
 impl Point {
     /// A merge meets the newest fault first, so the links before that one may be broken too.
-    fn explain(&self, met: BrokenLink) -> Diagnostic {
+    fn explain(&self, met: BrokenChainLink) -> Diagnostic {
         if !met.is_lasting() {
             return met.error;
         }
@@ -130,12 +130,12 @@ impl Point {
     }
 }
 
-fn broken(files: &dyn ChainFiles, number: u32, error: &FileError) -> BrokenLink {
-    BrokenLink { number, error: error.diagnose(&files.name(number)) }
+fn broken(files: &dyn ChainFiles, number: u32, error: &FileError) -> BrokenChainLink {
+    BrokenChainLink { number, error: error.diagnose(&files.name(number)) }
 }
 
 /// The error of a delta that was not written after the file before it.
-fn unlinked(files: &dyn ChainFiles, number: u32) -> BrokenLink {
+fn unlinked(files: &dyn ChainFiles, number: u32) -> BrokenChainLink {
     let cause = format!("it was not written after {}", files.name(number - 1));
     broken(files, number, &FileError::Unlinked(cause))
 }
@@ -158,7 +158,7 @@ fn open(files: &dyn ChainFiles, number: u32) -> Result<(Reader<'static>, Header)
 
 /// Verifies the links up to `last`, oldest first, and returns the first one that is broken. Without a delta,
 /// any full backup will do.
-pub fn check(files: &dyn ChainFiles, last: u32) -> Result<(), BrokenLink> {
+pub fn check(files: &dyn ChainFiles, last: u32) -> Result<(), BrokenChainLink> {
     if last == 0 {
         let summary = files.open(0).and_then(|mut file| verify(Reader::open(&mut file, "")?));
         return summary.map(drop).map_err(|e| broken(files, 0, &e));

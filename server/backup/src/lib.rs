@@ -11,12 +11,12 @@
 
 mod block;
 pub mod chain;
+mod chain_link;
 mod change;
 mod error;
 mod etcd_snapshot;
 mod expiry;
 mod input;
-mod link;
 mod reader;
 pub mod ring_records;
 mod schema;
@@ -24,12 +24,12 @@ mod summary;
 mod writer;
 
 pub use block::{Block, CONTENT_BYTES_MAX, ENTRIES_MAX, fuzz_block};
+pub use chain_link::{ChainEnd, ChainLinkCut};
 pub use change::ChangeCounts;
 pub use error::FileError;
 pub use expiry::{ExpiredLeases, ExpiryTimes, TtlRule};
-pub use link::{ChainEnd, LinkCut};
 pub use reader::Reader;
-pub use schema::{Counts, Header, Link};
+pub use schema::{ChainLink, Counts, Header};
 pub use summary::{Summary, is_of_collection, verify, verify_collection};
 pub use writer::{DeltaWriter, Writer};
 

@@ -44,12 +44,12 @@ pub struct Header {
     pub replicas: u32,
     /// The file's place in a chain, if it is in one. Releases before 0.8 skip it.
     #[prost(message, optional, tag = "10")]
-    pub link: Option<Link>,
+    pub link: Option<ChainLink>,
 }
 
 /// The place of a base or a delta in its chain.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Link {
+pub struct ChainLink {
     /// Where each partition stood at the cut. Only the ring reads it, to start the next delta.
     #[prost(bytes = "bytes", tag = "1")]
     pub position: Bytes,
@@ -79,7 +79,7 @@ pub struct Link {
     pub ring_records_number: u32,
 }
 
-impl Link {
+impl ChainLink {
     /// How the source assigns keys to partitions, unless the fields are not valid.
     pub fn partitioning(&self) -> Option<Partitions> {
         Partitions::new(Space::new(u8::try_from(self.founding_replicas).ok()?)?, self.partitions)

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use backup::chain::{Chain, ChainFiles, check};
-use backup::{ChainEnd, ChangeCounts, DeltaWriter, FileError, Header, LinkCut, Reader, Summary, Writer};
+use backup::{ChainEnd, ChainLinkCut, ChangeCounts, DeltaWriter, FileError, Header, Reader, Summary, Writer};
 use backup::{ExpiredLeases, ExpiryTimes, TtlRule};
 use bytes::{Buf, Bytes};
 use errors::Diagnostic;
@@ -94,8 +94,8 @@ fn header(number: u32, user: &str) -> Header {
     }
 }
 
-fn cut(number: u32) -> LinkCut {
-    LinkCut { position: format!("cut {number}").into(), partitions: PARTITIONS, founding_replicas: 3 }
+fn cut(number: u32) -> ChainLinkCut {
+    ChainLinkCut { position: format!("cut {number}").into(), partitions: PARTITIONS, founding_replicas: 3 }
 }
 
 fn verify(mut file: &[u8]) -> Result<Summary, FileError> {

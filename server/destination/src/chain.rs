@@ -2,11 +2,11 @@
 //!
 //! A delta starts from the position in the link before it. A position from another copy of the ring would
 //! give wrong data without any error, so the newest link in the destination is never taken on trust. The ring
-//! records each link's [`LinkId`] instead.
+//! records each link's [`ChainLinkId`] instead.
 //!
 //! Invariants:
 //! 1. The caller records a link in the ring before it appends to it, and continues only from
-//!    [`LinkId::to_continue`].
+//!    [`ChainLinkId::to_continue`].
 //! 2. Appending lists nothing, and overwrites nothing.
 //! 3. Either all links of a chain are encrypted, or none.
 
@@ -21,7 +21,7 @@ use crate::encryption::BackupKeys;
 use crate::fork;
 use crate::listing::Listing;
 use crate::name::{BackupName, DeltaName, tag};
-use crate::points::{self, StoredLink};
+use crate::points::{self, StoredChainLink};
 use crate::storage::receipt;
 use crate::transfer::{Transfer, peek_header};
 use backup::ChainEnd;
@@ -46,69 +46,70 @@ const FILES_LISTED_MAX: usize = 40_000;
 const DISCARDS_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LinkName {
+enum ChainLinkName {
     Base(BackupName),
     Delta(DeltaName),
 }
 
 /// Identifies a base or a delta, and its content. A ring stores it as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkId {
-    name: LinkName,
+pub struct ChainLinkId {
+    name: ChainLinkName,
     sha256: [u8; 32],
 }
 
-impl LinkId {
-    pub(crate) fn of_base(name: BackupName, sha256: [u8; 32]) -> LinkId {
-        LinkId { name: LinkName::Base(name), sha256 }
+impl ChainLinkId {
+    pub(crate) fn of_base(name: BackupName, sha256: [u8; 32]) -> ChainLinkId {
+        ChainLinkId { name: ChainLinkName::Base(name), sha256 }
     }
 
     /// The inverse of `to_string`.
-    pub fn parse(text: &str) -> Option<LinkId> {
+    pub fn parse(text: &str) -> Option<ChainLinkId> {
         let (file, sha256) = text.split_once(' ')?;
-        let name =
-            BackupName::parse(file).map(LinkName::Base).or(DeltaName::parse(file).map(LinkName::Delta))?;
-        Some(LinkId { name, sha256: BASE64_STANDARD.decode(sha256).ok()?.try_into().ok()? })
+        let name = BackupName::parse(file)
+            .map(ChainLinkName::Base)
+            .or(DeltaName::parse(file).map(ChainLinkName::Delta))?;
+        Some(ChainLinkId { name, sha256: BASE64_STANDARD.decode(sha256).ok()?.try_into().ok()? })
     }
 
     /// The name of its file.
     pub fn file(&self) -> String {
         match self.name {
-            LinkName::Base(name) => name.to_string(),
-            LinkName::Delta(name) => name.to_string(),
+            ChainLinkName::Base(name) => name.to_string(),
+            ChainLinkName::Delta(name) => name.to_string(),
         }
     }
 
     /// The sequence number of its chain's base.
     pub fn sequence(&self) -> u64 {
         match self.name {
-            LinkName::Base(name) => name.sequence,
-            LinkName::Delta(name) => name.sequence,
+            ChainLinkName::Base(name) => name.sequence,
+            ChainLinkName::Delta(name) => name.sequence,
         }
     }
 
     /// Its place in the chain, which is 0 for the base.
     pub fn number(&self) -> u32 {
         match self.name {
-            LinkName::Base(_) => 0,
-            LinkName::Delta(name) => name.number,
+            ChainLinkName::Base(_) => 0,
+            ChainLinkName::Delta(name) => name.number,
         }
     }
 
     fn is_encrypted(&self) -> bool {
         match self.name {
-            LinkName::Base(name) => name.is_encrypted,
-            LinkName::Delta(name) => name.is_encrypted,
+            ChainLinkName::Base(name) => name.is_encrypted,
+            ChainLinkName::Delta(name) => name.is_encrypted,
         }
     }
 
     /// The link that the next delta follows, given the last base and the last link that a ring has recorded.
-    pub fn to_continue(base: Option<LinkId>, link: Option<LinkId>) -> Option<LinkId> {
+    pub fn to_continue(base: Option<ChainLinkId>, link: Option<ChainLinkId>) -> Option<ChainLinkId> {
         base.filter(|base| link.is_none_or(|link| base.sequence() > link.sequence())).or(link)
     }
 }
 
-impl fmt::Display for LinkId {
+impl fmt::Display for ChainLinkId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.file(), BASE64_STANDARD.encode(self.sha256))
     }
@@ -118,7 +119,7 @@ impl fmt::Display for LinkId {
 #[derive(Clone, Debug)]
 pub struct Tip {
     /// What the ring records.
-    pub id: LinkId,
+    pub id: ChainLinkId,
     /// What the next delta's header is made from.
     pub end: ChainEnd,
     /// The Unix time of the base.
@@ -191,7 +192,7 @@ impl ChainJob<'_> {
     /// `confirm_claim` fails if another node has taken over.
     pub fn open(
         &self,
-        id: LinkId,
+        id: ChainLinkId,
         confirm_claim: &dyn Fn() -> Result<(), Diagnostic>,
     ) -> Result<Opened, Diagnostic> {
         let storage = self.transfer.storage;
@@ -244,7 +245,7 @@ impl ChainJob<'_> {
         let previous = if tip.id.number() == 0 { tip.id.file() } else { receipt(&tip.id.file()) };
         drop(self.transfer.storage.read(&previous)?);
         Ok(Tip {
-            id: LinkId { name: LinkName::Delta(name), sha256: new.summary.sha256 },
+            id: ChainLinkId { name: ChainLinkName::Delta(name), sha256: new.summary.sha256 },
             end: ChainEnd::of(&new.summary).ok_or_else(|| self.replaced(&name.to_string()))?,
             delta_bytes: tip.delta_bytes + new.bytes,
             ..tip.clone()
@@ -262,7 +263,7 @@ impl ChainJob<'_> {
         self.broken(format!("{file} is not the file that the ring has written"))
     }
 
-    fn check_encryption(&self, id: LinkId) -> Result<(), Diagnostic> {
+    fn check_encryption(&self, id: ChainLinkId) -> Result<(), Diagnostic> {
         match (id.is_encrypted(), self.transfer.keys.recipient()) {
             (true, None) => Err(self.broken("it is encrypted, and this node has no secret".to_owned())),
             (false, Some(_)) => {
@@ -273,19 +274,19 @@ impl ChainJob<'_> {
     }
 
     /// The files up to a link. It fails if one is missing.
-    fn links(&self, id: LinkId, chain: &ListedChain) -> Result<Vec<StoredLink>, Diagnostic> {
+    fn links(&self, id: ChainLinkId, chain: &ListedChain) -> Result<Vec<StoredChainLink>, Diagnostic> {
         let bases = Listing::bases(self.transfer.storage, self.ring, id.sequence())?;
         let links = match id.name {
-            LinkName::Delta(name) => {
+            ChainLinkName::Delta(name) => {
                 if !chain.files.get(&name).is_some_and(|files| files.has_receipt) {
                     // A restore would end before it.
                     return Err(self.broken(format!("{name} or its receipt is missing")));
                 }
                 points::links(chain, &bases, name)
             }
-            LinkName::Base(name) => {
+            ChainLinkName::Base(name) => {
                 let bytes = bases.iter().find(|(found, _)| *found == name).map(|(_, bytes)| *bytes);
-                vec![StoredLink { name: name.to_string(), time_s: Some(name.time_s), bytes }]
+                vec![StoredChainLink { name: name.to_string(), time_s: Some(name.time_s), bytes }]
             }
         };
         match links.iter().find(|link| link.bytes.is_none()) {
@@ -294,7 +295,7 @@ impl ChainJob<'_> {
         }
     }
 
-    fn read_tip(&self, id: LinkId, links: &[StoredLink]) -> Result<Tip, Diagnostic> {
+    fn read_tip(&self, id: ChainLinkId, links: &[StoredChainLink]) -> Result<Tip, Diagnostic> {
         let (Transfer { storage, keys, .. }, base) = (self.transfer, &links[0]);
         let mut header = self.transfer.header(&base.name)?.map_err(|e| e.diagnose(&base.name))?;
         // A base is too large to be read here, so only its time shows that it was replaced.
@@ -323,13 +324,14 @@ impl ChainJob<'_> {
     /// Beyond the recorded link, this ring can have left only dead ends, and none of a later term.
     fn find_fork(
         &self,
-        id: LinkId,
+        id: ChainLinkId,
         chains: &BTreeMap<u64, ListedChain>,
         confirm_claim: &dyn Fn() -> Result<(), Diagnostic>,
     ) -> Result<Option<Diagnostic>, Diagnostic> {
         let is_foreign = |delta: &deltas::Delta| {
             let place = (delta.name.sequence, delta.name.number);
-            let is_beyond = place >= (id.sequence(), id.number()) && LinkName::Delta(delta.name) != id.name;
+            let is_beyond =
+                place >= (id.sequence(), id.number()) && ChainLinkName::Delta(delta.name) != id.name;
             delta.name.term > self.term || is_beyond && delta.is_continued
         };
         let is_forked =

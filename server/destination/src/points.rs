@@ -24,7 +24,7 @@ pub enum Reach {
 
 /// A file that a point needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredLink {
+pub struct StoredChainLink {
     /// Its name, or a description if that is lost.
     pub name: String,
     /// The Unix time of its instant, unless its name is lost.
@@ -153,17 +153,17 @@ impl Points {
 
     /// The files that a delta needs by their numbers, from the base to itself. Returns `None` for a full
     /// backup.
-    pub fn links(&self, name: &str) -> Option<Vec<StoredLink>> {
+    pub fn links(&self, name: &str) -> Option<Vec<StoredChainLink>> {
         let name = DeltaName::parse(name)?;
         let chain = self.chains.get(&(name.ring, name.sequence))?;
         Some(links(&chain.listed, &chain.bases, name))
     }
 
     /// The files of any point.
-    pub fn links_of(&self, point: &StoredBackup) -> Vec<StoredLink> {
+    pub fn links_of(&self, point: &StoredBackup) -> Vec<StoredChainLink> {
         let StoredBackup { name, time_s, bytes, .. } = point;
         let full_backup =
-            || vec![StoredLink { name: name.clone(), time_s: Some(*time_s), bytes: Some(*bytes) }];
+            || vec![StoredChainLink { name: name.clone(), time_s: Some(*time_s), bytes: Some(*bytes) }];
         self.links(name).unwrap_or_else(full_backup)
     }
 
@@ -197,24 +197,30 @@ impl Points {
 }
 
 /// The files that `last` needs. `bases` are the backups with its sequence number.
-pub(crate) fn links(chain: &ListedChain, bases: &[(BackupName, u64)], last: DeltaName) -> Vec<StoredLink> {
+pub(crate) fn links(
+    chain: &ListedChain,
+    bases: &[(BackupName, u64)],
+    last: DeltaName,
+) -> Vec<StoredChainLink> {
     let path = chain.path(last);
     let base = match bases.iter().find(|(name, _)| path[0].is_none_or(|first| first.parent == tag(name))) {
         Some((name, bytes)) => {
-            StoredLink { name: name.to_string(), time_s: Some(name.time_s), bytes: Some(*bytes) }
+            StoredChainLink { name: name.to_string(), time_s: Some(name.time_s), bytes: Some(*bytes) }
         }
         None => {
             let name = format!("{}-{:010}-*.backup", ring_prefix(last.ring), last.sequence);
-            StoredLink { name, time_s: None, bytes: None }
+            StoredChainLink { name, time_s: None, bytes: None }
         }
     };
     let deltas = path.iter().zip(1_u32..).map(|(name, number)| match name {
-        Some(name) => StoredLink {
+        Some(name) => StoredChainLink {
             name: name.to_string(),
             time_s: Some(name.time_s()),
             bytes: chain.files.get(name).and_then(|files| files.bytes),
         },
-        None => StoredLink { name: format!("delta {number} of {}", base.name), time_s: None, bytes: None },
+        None => {
+            StoredChainLink { name: format!("delta {number} of {}", base.name), time_s: None, bytes: None }
+        }
     });
     [base.clone()].into_iter().chain(deltas).collect()
 }

@@ -6,7 +6,7 @@
 //! 2. A link that could not be read ahead is opened when it is needed, so every error belongs to the link
 //!    that was asked for.
 
-use crate::points::StoredLink;
+use crate::points::StoredChainLink;
 use crate::storage::Storage;
 use bytes::{Buf, Bytes};
 use errors::Diagnostic;
@@ -35,7 +35,7 @@ impl ReadAhead {
     pub fn read(
         &mut self,
         storage: &dyn Storage,
-        links: &[StoredLink],
+        links: &[StoredChainLink],
         index: usize,
     ) -> Result<Box<dyn Read>, Diagnostic> {
         let (link, last_index) = (&links[index], self.last_index.replace(index));
@@ -53,11 +53,11 @@ impl ReadAhead {
         }
     }
 
-    fn get(&self, link: &StoredLink) -> Option<&Bytes> {
+    fn get(&self, link: &StoredChainLink) -> Option<&Bytes> {
         self.kept.get(&link.name).or_else(|| self.passing.get(&link.name))
     }
 
-    fn fetch<'a>(&mut self, storage: &dyn Storage, upcoming: impl Iterator<Item = &'a StoredLink>) {
+    fn fetch<'a>(&mut self, storage: &dyn Storage, upcoming: impl Iterator<Item = &'a StoredChainLink>) {
         self.passing.clear();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for link in upcoming.take(BATCH_FILES_MAX).filter(|link| !self.kept.contains_key(&link.name)) {
@@ -79,6 +79,6 @@ impl ReadAhead {
     }
 }
 
-fn small_size(link: &StoredLink) -> Option<u64> {
+fn small_size(link: &StoredChainLink) -> Option<u64> {
     link.bytes.filter(|bytes| *bytes <= FILE_BYTES_MAX)
 }

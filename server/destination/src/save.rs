@@ -12,7 +12,7 @@ mod faults;
 #[cfg(test)]
 mod tests;
 
-use crate::chain::LinkId;
+use crate::chain::ChainLinkId;
 use crate::listing::Listing;
 use crate::name::{BackupName, ForkMark};
 use crate::storage::{Storage, unlisted, unusable};
@@ -146,7 +146,7 @@ impl SaveJob<'_> {
 
     /// Stores a backup that begins a chain. It is always a new file, because deltas start from the position
     /// in its header.
-    pub fn run_base(&self, source: &dyn SavedRing) -> Result<(AttemptEnd, LinkId), Diagnostic> {
+    pub fn run_base(&self, source: &dyn SavedRing) -> Result<(AttemptEnd, ChainLinkId), Diagnostic> {
         let (end, written) = self.attempt(&Base(source), true)?;
         Ok((end, written.expect("a base is always written")))
     }
@@ -155,7 +155,7 @@ impl SaveJob<'_> {
         &self,
         source: &dyn SavedRing,
         is_base: bool,
-    ) -> Result<(AttemptEnd, Option<LinkId>), Diagnostic> {
+    ) -> Result<(AttemptEnd, Option<ChainLinkId>), Diagnostic> {
         let (storage, listing) = (self.transfer.storage, self.list()?);
         let newest = listing.published().next_back();
         if self.transfer.keys.recipient().is_none() && newest.is_some_and(|(name, _)| name.is_encrypted) {
@@ -238,7 +238,7 @@ impl SaveJob<'_> {
         source: &dyn SavedRing,
         needs_file: bool,
         sequence_min: u64,
-    ) -> Result<(Saved, Option<LinkId>), Diagnostic> {
+    ) -> Result<(Saved, Option<ChainLinkId>), Diagnostic> {
         let (transfer, newest) = (self.transfer, listing.published().next_back());
         // An interrupted attempt may still publish its file, which would then look foreign unless a later one
         // is recorded.
@@ -278,7 +278,7 @@ impl SaveJob<'_> {
         let unwanted = previous.map(|saved| saved.digest.as_str());
         Ok(match transfer.store(&name.to_string(), &mut content, self.bytes_estimate, unwanted)? {
             Some(new) => {
-                let (id, key_check) = (LinkId::of_base(name, new.summary.sha256), KeyCheck::default());
+                let (id, key_check) = (ChainLinkId::of_base(name, new.summary.sha256), KeyCheck::default());
                 (
                     Saved { name, bytes: new.bytes, digest: new.digest, is_unchanged: false, key_check },
                     Some(id),

@@ -34,7 +34,7 @@ use crate::key::Key;
 use crate::record::{Index, RecordRef};
 use crate::transaction::{Decision, Intent, Lock, TxId};
 use core::ops::Bound;
-use delta::LinkPin;
+use delta::ChainLinkPin;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -71,14 +71,16 @@ pub(crate) struct Pin {
     /// Approximate memory of all that the pin has saved or kept.
     saved_bytes: usize,
     /// Set if the backup is a link of a chain.
-    link: Option<Box<LinkPin>>,
+    chain_link: Option<Box<ChainLinkPin>>,
 }
 
 impl Pin {
-    /// Whether this is the pin that a reader asks for, and is ready. A link's pin is ready once its locks are
-    /// resolved.
+    /// Whether this is the pin that a reader asks for, and is ready. A chain link's pin is ready once its
+    /// locks are resolved.
     fn is_readable(&self, id: PinId, index: Index) -> bool {
-        self.id == id && self.summary.index == index && self.link.as_ref().is_none_or(|link| link.is_resolved)
+        self.id == id
+            && self.summary.index == index
+            && self.chain_link.as_ref().is_none_or(|chain_link| chain_link.is_resolved)
     }
 
     /// Saves the pinned state of an entry. Only the first call counts, because later ones see changed states.
@@ -155,10 +157,10 @@ impl Pin {
     }
 
     /// Keeps a collection that is dropped because it has become empty. Its former entries are in `saved`,
-    /// which is all that a plain backup needs. A delta finds changes collection by collection, so a link's
-    /// pin needs even the empty one.
+    /// which is all that a plain backup needs. A delta finds changes collection by collection, so a chain
+    /// link's pin needs even the empty one.
     pub(super) fn keep_dropped_collection(&mut self, name: &Key, former: &Arc<Collection>) {
-        if self.link.is_some() {
+        if self.chain_link.is_some() {
             self.keep_collection(name, former);
         }
     }
@@ -260,7 +262,7 @@ impl Records {
             ttl_leases: BTreeMap::new(),
             kept: BTreeMap::new(),
             saved_bytes: 0,
-            link: None,
+            chain_link: None,
         };
         for (key, lock) in &locks {
             pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));

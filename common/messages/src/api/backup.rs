@@ -80,8 +80,8 @@ pub enum BackupRequest {
         step: AdminStep,
     },
     /// Pins one consistent instant of the whole ring for a chain of backups. The reply is
-    /// [`BackupReply::LinkBegun`].
-    BeginLink {
+    /// [`BackupReply::ChainLinkBegun`].
+    BeginChainLink {
         /// With the position of an earlier cut, `Next` returns the changes since then. Without one, it
         /// returns all entries.
         since: Option<CutPosition>,
@@ -124,7 +124,7 @@ pub enum BackupReply {
         is_last: bool,
     },
     /// The instant of a base or a delta is pinned.
-    LinkBegun {
+    ChainLinkBegun {
         /// The backup's id.
         backup: u64,
         /// No version or revision in the ring was higher.

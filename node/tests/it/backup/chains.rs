@@ -4,9 +4,9 @@ use super::{connect, done, endpoint, path, refused};
 use crate::common::folder::Folder;
 use crate::common::launch;
 use crate::data_commands::{error_code, run};
-use backup::{DeltaWriter, Header, LinkCut, Writer};
+use backup::{ChainLinkCut, DeltaWriter, Header, Writer};
 use config::backup::Location;
-use destination::chain::{ChainJob, LinkId, Opened};
+use destination::chain::{ChainJob, ChainLinkId, Opened};
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use destination::save::{Occasion, SaveJob, Saved, SavedRing};
@@ -53,10 +53,10 @@ fn entries_at(minute: u64) -> [BackupEntry; 2] {
     ]
 }
 
-fn header(minute: u64) -> (Header, LinkCut) {
+fn header(minute: u64) -> (Header, ChainLinkCut) {
     let time_ms = (START_S + 60 * minute) * 1000 + 500;
     let header = Header { time_ms, ring: RING.0, version_max: minute + 1, ..Header::default() };
-    (header, LinkCut { position: minute.to_string().into(), partitions: 1024, founding_replicas: 3 })
+    (header, ChainLinkCut { position: minute.to_string().into(), partitions: 1024, founding_replicas: 3 })
 }
 
 /// A base at this minute. It also has the keys `stays` and `goes`, and each delta deletes the latter.
@@ -88,7 +88,7 @@ struct Saves {
     keys: BackupKeys,
     previous: Option<Saved>,
     /// The link of each minute.
-    links: BTreeMap<u64, LinkId>,
+    links: BTreeMap<u64, ChainLinkId>,
 }
 
 impl Saves {

@@ -1,9 +1,9 @@
 //! `--standby-of`, `kvnode promote` and `kvnode demote`, with directories.
 
+mod chain_links;
 mod demotions;
 mod faults;
 mod lines;
-mod links;
 mod swaps;
 
 use crate::common::folder::Folder;

@@ -238,7 +238,7 @@ fn backup_entry(step: &BackupRequest) -> Option<Entry<'_>> {
         BackupRequest::Begin | BackupRequest::BeginPartial { .. } => ("backup", None),
         BackupRequest::BeginCollection { collection } => ("backup", Some(collection)),
         // Only the node's own schedule sends these.
-        BackupRequest::BeginLink { .. } | BackupRequest::Probe { .. } | BackupRequest::Standby(_) => {
+        BackupRequest::BeginChainLink { .. } | BackupRequest::Probe { .. } | BackupRequest::Standby(_) => {
             return None;
         }
         BackupRequest::BeginRestore { .. } => ("restore", None),

@@ -1,7 +1,7 @@
 //! One pass over a chain, from its last link back to its base.
 
 use super::survivors::Survivors;
-use super::{BrokenLink, Point, broken, open, unlinked};
+use super::{BrokenChainLink, Point, broken, open, unlinked};
 use crate::reader::Trailer;
 use crate::{
     Block, ChainEnd, ChangeCounts, Counts, ExpiryTimes, FULL_FORMAT, FileError, Header, Reader, Writer,
@@ -23,14 +23,14 @@ struct Pass {
     point: Rc<Point>,
     /// The link that is being read, or is to be opened next.
     number: u32,
-    open: Option<OpenLink>,
+    open: Option<OpenChainLink>,
     /// The header of the link after it. For the last link, it is that link's own.
     newer: Header,
     survivors: Survivors,
     writer: Writer,
 }
 
-struct OpenLink {
+struct OpenChainLink {
     reader: Reader<'static>,
     header: Header,
     /// What was read so far.
@@ -38,7 +38,7 @@ struct OpenLink {
 }
 
 /// The header of the last link, and the ring's records at that link.
-fn read_start(point: &Point) -> Result<(Header, Bytes), BrokenLink> {
+fn read_start(point: &Point) -> Result<(Header, Bytes), BrokenChainLink> {
     let files = &*point.files;
     let header_of = |n| open(files, n).map(|(_, header)| header).map_err(|e| broken(files, n, &e));
     let last = header_of(point.last)?;
@@ -53,7 +53,7 @@ fn read_start(point: &Point) -> Result<(Header, Bytes), BrokenLink> {
 }
 
 impl Merge {
-    pub(super) fn start(point: Rc<Point>) -> Result<Merge, BrokenLink> {
+    pub(super) fn start(point: Rc<Point>) -> Result<Merge, BrokenChainLink> {
         let start = point.start.get().cloned().map_or_else(|| read_start(&point), Ok)?;
         let (last, ring_records) = point.start.get_or_init(|| start).clone();
         let partitions = last.link.as_ref().and_then(|link| link.partitioning());
@@ -106,7 +106,7 @@ impl Read for Merge {
 
 impl Pass {
     /// Merges one block, or ends a link. Returns whether that was the end of the base.
-    fn step(&mut self) -> Result<bool, BrokenLink> {
+    fn step(&mut self) -> Result<bool, BrokenChainLink> {
         let mut link = self.open.take().map_or_else(|| self.open_link(), Ok)?;
         if let Some(block) = link.reader.next_block().map_err(|e| self.broken(&e))? {
             self.merge_block(&block, &mut link).map_err(|e| self.broken(&e))?;
@@ -125,19 +125,19 @@ impl Pass {
         Err(broken(&*self.point.files, number, &FileError::Unlinked(cause)))
     }
 
-    fn open_link(&self) -> Result<OpenLink, BrokenLink> {
+    fn open_link(&self) -> Result<OpenChainLink, BrokenChainLink> {
         let (reader, header) = open(&*self.point.files, self.number).map_err(|e| self.broken(&e))?;
         self.check_place(&header, None)?;
         let counted = match header.is_delta() {
             true => Trailer::Changes(ChangeCounts::default()),
             false => Trailer::Entries(Counts::default()),
         };
-        Ok(OpenLink { reader, header, counted })
+        Ok(OpenChainLink { reader, header, counted })
     }
 
     /// Checks that the open link is the expected one. Its header tells that for most wrong files, before any
     /// entry is used.
-    fn check_place(&self, header: &Header, sha256: Option<[u8; 32]>) -> Result<(), BrokenLink> {
+    fn check_place(&self, header: &Header, sha256: Option<[u8; 32]>) -> Result<(), BrokenChainLink> {
         if self.number == self.point.last {
             let is_same = *header == self.newer
                 && sha256.is_none_or(|found| *self.point.sha256.get_or_init(|| found) == found);
@@ -152,7 +152,7 @@ impl Pass {
         }
     }
 
-    fn merge_block(&mut self, block: &Block, link: &mut OpenLink) -> Result<(), FileError> {
+    fn merge_block(&mut self, block: &Block, link: &mut OpenChainLink) -> Result<(), FileError> {
         let Pass { survivors, writer, number, .. } = self;
         match &mut link.counted {
             Trailer::Entries(counts) => block.for_each_encoded(&mut |entry, encoded| {
@@ -175,7 +175,7 @@ impl Pass {
         }
     }
 
-    fn broken(&self, error: &FileError) -> BrokenLink {
+    fn broken(&self, error: &FileError) -> BrokenChainLink {
         broken(&*self.point.files, self.number, error)
     }
 }

@@ -3,7 +3,7 @@
 //! Both checks only read. They return `Ok(Some(_))` for a fault that a new chain fixes, and `Err(_)` if they
 //! could not tell.
 
-use super::{ChainJob, LinkId, Tip, is_transient};
+use super::{ChainJob, ChainLinkId, Tip, is_transient};
 use crate::deltas;
 use crate::name::{BackupName, DeltaName, marker};
 use crate::points::Points;
@@ -28,14 +28,14 @@ impl Tip {
 impl ChainJob<'_> {
     /// Lists the destination as a restore does. That must find this link, and choose it or a later point that
     /// lacks no file.
-    pub fn find_gap(&self, id: LinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
+    pub fn find_gap(&self, id: ChainLinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
         let Some(first) = self.list_for_gap(id, now_s)? else { return Ok(None) };
         // A listing is not one instant. It can have the receipt of a delta that is being written, and lack
         // the delta.
         Ok(self.list_for_gap(id, now_s)?.filter(|again| again.cause == first.cause))
     }
 
-    fn list_for_gap(&self, id: LinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
+    fn list_for_gap(&self, id: ChainLinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
         let (storage, own) = (self.transfer.storage, id.file());
         let (points, _) = Points::for_restore(storage, Some(self.ring), None)?;
         let Some(chosen) = points.all().iter().rfind(|point| point.ring == self.ring) else {
@@ -68,14 +68,14 @@ impl ChainJob<'_> {
     }
 
     /// Reads every link up to this one. Returns what is wrong, if anything.
-    pub fn find_damage(&self, id: LinkId) -> Result<Option<Diagnostic>, Diagnostic> {
+    pub fn find_damage(&self, id: ChainLinkId) -> Result<Option<Diagnostic>, Diagnostic> {
         match self.verify_links(id) {
             Err(error) if is_transient(&error) => Err(error),
             verified => Ok(verified.err()),
         }
     }
 
-    fn verify_links(&self, id: LinkId) -> Result<(), Diagnostic> {
+    fn verify_links(&self, id: ChainLinkId) -> Result<(), Diagnostic> {
         let chain = deltas::of_chain(self.transfer.storage, self.ring, id.sequence())?;
         let mut end = None::<ChainEnd>;
         for link in self.links(id, &chain)? {

@@ -3,16 +3,16 @@
 //! A position is an index into one copy's history. As in a real ring, that of another copy gives a wrong
 //! delta and no error.
 
-use super::{ChainJob, LinkId, Opened, Tip};
+use super::{ChainJob, ChainLinkId, Opened, Tip};
 use crate::encryption::BackupKeys;
 use crate::listing::{Listing, StoredBackup};
 use crate::pace::Supervision;
-use crate::points::{Points, Reach, StoredLink};
+use crate::points::{Points, Reach, StoredChainLink};
 use crate::save::{AttemptEnd, Occasion, SaveJob, Saved, SavedRing};
 use crate::storage::Storage;
 use crate::transfer::Transfer;
 use backup::chain::{Chain, ChainFiles};
-use backup::{DeltaWriter, FileError, Header, LinkCut, Reader, Writer};
+use backup::{ChainLinkCut, DeltaWriter, FileError, Header, Reader, Writer};
 use bytes::Buf;
 use core::cell::{Cell, RefCell};
 use errors::Diagnostic;
@@ -44,8 +44,8 @@ pub(crate) struct TestRing {
     is_running: Cell<bool>,
     failures: Cell<u32>,
     last: RefCell<Option<Saved>>,
-    base: Cell<Option<LinkId>>,
-    link: Cell<Option<LinkId>>,
+    base: Cell<Option<ChainLinkId>>,
+    link: Cell<Option<ChainLinkId>>,
     term: Cell<u64>,
     /// What the node that writes the deltas has in memory.
     pub(crate) tip: RefCell<Option<Tip>>,
@@ -132,14 +132,14 @@ impl TestRing {
     }
 
     /// Each cut takes a second.
-    fn cut(&self) -> (Header, LinkCut) {
+    fn cut(&self) -> (Header, ChainLinkCut) {
         self.wait(1);
         let history = self.history.borrow();
         let (time_ms, version_max) = (self.clock_ms.get(), to_u64(history[history.len() - 1]));
         let position = to_u64(history.len() - 1).to_be_bytes().to_vec().into();
         (
             Header { ring: RING.0, time_ms, version_max, ..Header::default() },
-            LinkCut { position, partitions: 2, founding_replicas: 3 },
+            ChainLinkCut { position, partitions: 2, founding_replicas: 3 },
         )
     }
 
@@ -163,9 +163,9 @@ impl TestRing {
         self.tip.take();
     }
 
-    pub(crate) fn recorded(&self) -> Option<LinkId> {
-        LinkId::to_continue(self.base.get(), self.link.get())
-            .map(|id| LinkId::parse(&id.to_string()).unwrap())
+    pub(crate) fn recorded(&self) -> Option<ChainLinkId> {
+        ChainLinkId::to_continue(self.base.get(), self.link.get())
+            .map(|id| ChainLinkId::parse(&id.to_string()).unwrap())
     }
 
     pub(crate) fn with_job<T>(&self, storage: &dyn Storage, work: impl FnOnce(&ChainJob<'_>) -> T) -> T {
@@ -254,9 +254,9 @@ impl TestRing {
         points: &Points,
         point: &StoredBackup,
     ) -> Result<(usize, State), Diagnostic> {
-        let alone = StoredLink { name: point.name.clone(), time_s: None, bytes: Some(point.bytes) };
+        let alone = StoredChainLink { name: point.name.clone(), time_s: None, bytes: Some(point.bytes) };
         let links = points.links(&point.name).unwrap_or(vec![alone]);
-        let content = |link: &StoredLink| {
+        let content = |link: &StoredChainLink| {
             let mut bytes = Vec::new();
             link.bytes
                 .map(|_| storage.read(&link.name).unwrap().read_to_end(&mut bytes).unwrap())

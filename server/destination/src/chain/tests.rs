@@ -388,9 +388,9 @@ fn a_base_is_due_when_large_or_many_deltas_follow_it() {
     });
     assert_eq!((is_due[0], is_due[2]), (false, true));
 
-    let LinkName::Delta(name) = small.id.name else { panic!("it is a base") };
+    let ChainLinkName::Delta(name) = small.id.name else { panic!("it is a base") };
     let after = |number| Tip {
-        id: LinkId { name: LinkName::Delta(DeltaName { number, ..name }), ..small.id },
+        id: ChainLinkId { name: ChainLinkName::Delta(DeltaName { number, ..name }), ..small.id },
         ..small.clone()
     };
     assert!(after(DELTAS_DUE).is_base_due(&ring.keys) && !after(DELTAS_DUE).is_base_urgent());

@@ -2,7 +2,7 @@
 
 use super::temporary_key::Issuer;
 use super::*;
-use crate::points::StoredLink;
+use crate::points::StoredChainLink;
 use crate::read_ahead::ReadAhead;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use std::io::{self, BufRead, BufReader, Write};
@@ -204,7 +204,7 @@ fn the_links_of_a_chain_are_downloaded_once_and_several_at_a_time_over_kept_conn
             });
         }
     });
-    let link = |index| StoredLink { name: format!("{index:03}"), time_s: None, bytes: Some(3) };
+    let link = |index| StoredChainLink { name: format!("{index:03}"), time_s: None, bytes: Some(3) };
     let (links, mut ahead) = (Vec::from_iter((0..LINKS).map(link)), ReadAhead::default());
     for index in (0..LINKS).rev().chain((0..LINKS).rev()) {
         assert_eq!(io::read_to_string(ahead.read(&s3, &links, index).unwrap()).unwrap(), links[index].name);

@@ -20,10 +20,10 @@ use telemetry::traces::TraceParent;
 
 /// Access to the core for the tasks of one thread. Callbacks run on that thread, and must not block it.
 #[derive(Clone)]
-pub struct CoreHandle(Link);
+pub struct CoreHandle(Access);
 
 #[derive(Clone)]
-enum Link {
+enum Access {
     Direct(EventLoop),
     Batched(Rc<IoLoop>),
 }
@@ -62,26 +62,26 @@ fn may_write(request: &Request) -> bool {
 
 impl CoreHandle {
     pub(super) fn direct(event_loop: EventLoop) -> CoreHandle {
-        CoreHandle(Link::Direct(event_loop))
+        CoreHandle(Access::Direct(event_loop))
     }
 
     pub(super) fn batched(io_loop: Rc<IoLoop>) -> CoreHandle {
-        CoreHandle(Link::Batched(io_loop))
+        CoreHandle(Access::Batched(io_loop))
     }
 
     #[inline]
     fn clock(&self) -> &CachedClock {
         match &self.0 {
-            Link::Direct(event_loop) => &event_loop.0.clock,
-            Link::Batched(io_loop) => &io_loop.clock,
+            Access::Direct(event_loop) => &event_loop.0.clock,
+            Access::Batched(io_loop) => &io_loop.clock,
         }
     }
 
     #[inline]
     fn admission(&self) -> &RefCell<RequestAdmission> {
         match &self.0 {
-            Link::Direct(event_loop) => &event_loop.0.admission,
-            Link::Batched(io_loop) => &io_loop.admission,
+            Access::Direct(event_loop) => &event_loop.0.admission,
+            Access::Batched(io_loop) => &io_loop.admission,
         }
     }
 
@@ -149,8 +149,8 @@ impl CoreHandle {
             let (tenant, waited) = *begun.get_or_insert_with(|| account.begin_operation(&request));
             let submission = Submission { request, tenant, waited, unread, parent, began, timeout };
             match &self.0 {
-                Link::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
-                Link::Batched(io_loop) => io_loop.submit(submission, callback),
+                Access::Direct(event_loop) => event_loop.submit(submission, ReplyHandler::Callback(callback)),
+                Access::Batched(io_loop) => io_loop.submit(submission, callback),
             }
         }
     }

@@ -5,7 +5,7 @@
 use super::mismatch;
 use crate::Api;
 use auth::Caller;
-use backup::{ExpiryTimes, Header, LinkCut};
+use backup::{ChainLinkCut, ExpiryTimes, Header};
 use bytes::Bytes;
 use messages::api::NodeStatus;
 use messages::api::backup::{BackupReply, BackupRequest, CutPosition};
@@ -89,7 +89,7 @@ impl Api {
     pub(super) async fn begin_link(
         &self,
         since: Option<CutPosition>,
-    ) -> Result<(PinnedCut, Header, LinkCut), ApiError> {
+    ) -> Result<(PinnedCut, Header, ChainLinkCut), ApiError> {
         let status = self.node_status().await?;
         let mut before = self.ring_records_for_backup(false).await?;
         let mut cuts = 0;
@@ -107,9 +107,9 @@ impl Api {
     }
 
     /// Asks the core for one cut. Also returns the highest version in it.
-    async fn pin_link(&self, since: Option<CutPosition>) -> Result<(PinnedCut, LinkCut, u64), ApiError> {
-        let reply = self.backup_step(BackupRequest::BeginLink { since }).await?;
-        let BackupReply::LinkBegun {
+    async fn pin_link(&self, since: Option<CutPosition>) -> Result<(PinnedCut, ChainLinkCut, u64), ApiError> {
+        let reply = self.backup_step(BackupRequest::BeginChainLink { since }).await?;
+        let BackupReply::ChainLinkBegun {
             backup,
             version_max,
             entries_estimate,
@@ -120,7 +120,7 @@ impl Api {
         else {
             return Err(mismatch(reply));
         };
-        let link = LinkCut { position: position.0.into(), partitions, founding_replicas };
+        let link = ChainLinkCut { position: position.0.into(), partitions, founding_replicas };
         Ok((PinnedCut::new(self, backup, entries_estimate), link, version_max))
     }
 }

@@ -52,10 +52,9 @@ impl Records {
     }
 
     /// Gives the keys that were locked at the cut the writes of the transactions in `committed`, which must
-    /// be sorted. `id` names the cut of a client's snapshot, or a *link*: one backup in a chain of
-    /// incremental backups (`backup::delta`).
+    /// be sorted. `id` names the cut of a client's snapshot, or a chain link.
     pub fn resolve_cut(&mut self, id: u64, committed: &[TxId]) {
-        let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(id) || pin.is_of_link(id)) else {
+        let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(id) || pin.is_of_chain_link(id)) else {
             return;
         };
         for (key, lock) in &pin.locks {
@@ -70,8 +69,8 @@ impl Records {
             pin.saved.insert(position, entry);
         }
         pin.locks.clear();
-        if let Some(link) = &mut pin.link {
-            link.is_resolved = true;
+        if let Some(chain_link) = &mut pin.chain_link {
+            chain_link.is_resolved = true;
         }
     }
 
@@ -99,8 +98,8 @@ impl Pin {
     }
 
     /// Whether it is the pin of this backup, and that backup is a link of a chain.
-    fn is_of_link(&self, backup: u64) -> bool {
-        self.link.is_some() && self.id.backup == backup
+    fn is_of_chain_link(&self, backup: u64) -> bool {
+        self.chain_link.is_some() && self.id.backup == backup
     }
 }
 

@@ -1,8 +1,8 @@
 //! Reads one partition's part of an incremental backup: the changes since the previous backup, page by page.
 //!
-//! The caller freezes the state with [`Records::pin_for_link`], and then calls [`Records::read_delta`] until
-//! the cursor is at its end. The pages have the plain keys first. Each collection follows with its quota, its
-//! leases and its keys, which are called items. Each such group of entries is a *scope*.
+//! The caller freezes the state with [`Records::pin_for_chain_link`], and then calls [`Records::read_delta`]
+//! until the cursor is at its end. The pages have the plain keys first. Each collection follows with its
+//! quota, its leases and its keys, which are called items. Each such group of entries is a *scope*.
 //!
 //! A *mark* is the partition's log position at the earlier cut. If the deletions in some scope are not known,
 //! the delta *lists* that scope: it names all that exists there, and whatever it does not name counts as
@@ -52,7 +52,7 @@ const SEARCH_BYTES: usize = 64;
 
 /// The additional state of a pin whose backup is a link of a chain.
 #[derive(Debug)]
-pub(super) struct LinkPin {
+pub(super) struct ChainLinkPin {
     /// Whether the keys that were locked at the cut have got the writes of the transactions that had
     /// committed.
     pub(super) is_resolved: bool,
@@ -105,11 +105,11 @@ impl Records {
     }
 
     /// Like [`Records::pin`], for a base or a delta. The pin can be read after [`Records::resolve_cut`].
-    pub fn pin_for_link(&mut self, id: PinId, index: Index) -> Option<PartitionProgress> {
+    pub fn pin_for_chain_link(&mut self, id: PinId, index: Index) -> Option<PartitionProgress> {
         self.unpin(id.backup);
         let entries = self.pin(id, index)?.entries;
-        let link = LinkPin { is_resolved: false, removed: self.removed, plan: None };
-        self.pins.last_mut()?.link = Some(Box::new(link));
+        let chain_link = ChainLinkPin { is_resolved: false, removed: self.removed, plan: None };
+        self.pins.last_mut()?.chain_link = Some(Box::new(chain_link));
         Some(PartitionProgress { entries, ..self.progress(index) })
     }
 
@@ -130,7 +130,7 @@ impl Records {
             return Some(DeltaCursor::Start);
         }
         let pin = &self.pins[pin_position];
-        let plan = pin.link.as_ref()?.plan.as_ref()?;
+        let plan = pin.chain_link.as_ref()?.plan.as_ref()?;
         let mut reader = DeltaReader { records: self, pin, plan, since, page };
         // The earlier pages relied on tombstones that may have been compacted since, so deletions could be
         // missed.

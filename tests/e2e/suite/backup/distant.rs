@@ -3,7 +3,7 @@
 use super::scheduled::kvnode;
 use super::text;
 use super::unreliable_bucket::{DESTINATION, UnreliableBucket};
-use backup::{DeltaWriter, Header, LinkCut, Writer};
+use backup::{ChainLinkCut, DeltaWriter, Header, Writer};
 use config::backup::Location;
 use destination::chain::{ChainJob, Opened};
 use destination::encryption::BackupKeys;
@@ -29,10 +29,10 @@ const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The listings, the base, and the check of the last link's origin.
 const OTHER_REQUESTS_MAX: u64 = 20;
 
-fn cut(number: u64) -> (Header, LinkCut) {
+fn cut(number: u64) -> (Header, ChainLinkCut) {
     let time_ms = 1_767_225_600_000 + number * 10_000;
     let header = Header { time_ms, ring: RING.0, version_max: number + 1, ..Header::default() };
-    (header, LinkCut { position: number.to_string().into(), partitions: 1024, founding_replicas: 3 })
+    (header, ChainLinkCut { position: number.to_string().into(), partitions: 1024, founding_replicas: 3 })
 }
 
 struct EmptyRing;

@@ -22,7 +22,7 @@ const PAGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A link whose pages are being read.
 #[derive(Debug)]
-struct OpenLink {
+struct OpenChainLink {
     node: NodeId,
     backup: u64,
     position: CutPosition,
@@ -42,7 +42,7 @@ enum Stage {
     Probing(Result<(), String>),
     /// With the writes that were acknowledged by then.
     Beginning(NodeId, BTreeMap<Key, Index>),
-    Reading(Box<OpenLink>),
+    Reading(Box<OpenChainLink>),
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl ChainFollower {
         self.stage = Stage::Beginning(node, writers.acknowledged.clone());
         let since = self.chain.as_ref().map(|chain| chain.position.clone());
         let takes_base = self.draw.chance(30);
-        (node, BackupRequest::BeginLink { since: if takes_base { None } else { since } })
+        (node, BackupRequest::BeginChainLink { since: if takes_base { None } else { since } })
     }
 
     /// Checks a reply, and returns the time until the next request.
@@ -117,15 +117,23 @@ impl ChainFollower {
             }
             (
                 Stage::Beginning(node, acknowledged),
-                Ok(BackupReply::LinkBegun { backup, position, partitions, founding_replicas, .. }),
+                Ok(BackupReply::ChainLinkBegun { backup, position, partitions, founding_replicas, .. }),
             ) => {
                 let partitions =
                     Space::new(founding_replicas).and_then(|space| Partitions::new(space, partitions));
                 let partitions = partitions.ok_or("a link has no valid partitions")?;
                 let pinned = read_pins(cluster, backup, &position)?;
                 let (entries, changes) = (Vec::new(), Vec::new());
-                let link =
-                    OpenLink { node, backup, position, partitions, pinned, acknowledged, entries, changes };
+                let link = OpenChainLink {
+                    node,
+                    backup,
+                    position,
+                    partitions,
+                    pinned,
+                    acknowledged,
+                    entries,
+                    changes,
+                };
                 self.stage = Stage::Reading(Box::new(link));
             }
             (Stage::Reading(link), Ok(page)) => self.on_page(cluster, link, page)?,
@@ -138,7 +146,7 @@ impl ChainFollower {
     fn on_page<M: Machine>(
         &mut self,
         cluster: &mut Cluster<M>,
-        mut link: Box<OpenLink>,
+        mut link: Box<OpenChainLink>,
         page: BackupReply,
     ) -> Result<(), String> {
         let (is_delta, is_last) = if let BackupReply::Entries { entries, is_last, .. } = page {
@@ -154,7 +162,7 @@ impl ChainFollower {
             self.stage = Stage::Reading(link);
             return Ok(());
         }
-        let OpenLink { position, partitions, pinned, acknowledged, entries, changes, .. } = *link;
+        let OpenChainLink { position, partitions, pinned, acknowledged, entries, changes, .. } = *link;
         changes.iter().for_each(|change| cluster.coverage().count(coverage_point(change)));
         cluster.coverage().count(if is_delta { "delta" } else { "base" });
         let chain = if is_delta {

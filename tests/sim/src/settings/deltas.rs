@@ -24,7 +24,7 @@ pub(crate) fn load_time(settings: &Settings) -> Duration {
     Duration::from_millis(50) * u32::try_from(settings.ops).unwrap_or(u32::MAX)
 }
 
-/// In many runs, histories and change logs are too short for the time between two links.
+/// In many runs, histories and change logs are too short for the time between two chain links.
 pub(super) fn apply(settings: &mut Settings, draw: &mut SimRng) {
     settings.clients += FOLLOWERS;
     settings.think_time = draw.millis(10, 150);

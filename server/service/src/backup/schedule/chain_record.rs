@@ -14,7 +14,7 @@ use super::claim::{Claim, RENEW_INTERVAL, deference};
 use super::record::{RETRY, SENTENCE_CHARS_MAX, ScheduleRecord};
 use config::backup::{BackupSettings, Location};
 use core::time::Duration;
-use destination::chain::LinkId;
+use destination::chain::ChainLinkId;
 use errors::Diagnostic;
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +61,7 @@ pub(super) struct ChainRecord {
     pub(super) node: String,
     pub(super) is_held: bool,
     location: String,
-    /// The [`LinkId`] of the last published link.
+    /// The [`ChainLinkId`] of the last published link.
     link: String,
     base_need: BaseNeed,
     /// The sequence number of the last chain that was found broken.
@@ -95,7 +95,7 @@ pub(super) enum FullBackup {
     Ordinary,
     Base,
     /// It reads this base again, and takes another only if it is damaged.
-    CheckBase(LinkId),
+    CheckBase(ChainLinkId),
 }
 
 impl Claim for ChainRecord {
@@ -108,18 +108,22 @@ impl Claim for ChainRecord {
 
 impl ChainRecord {
     /// The link after which the next delta goes. `None` until the ring has a new base.
-    pub(super) fn link_to_continue(&self, schedule: &ScheduleRecord, location: &Location) -> Option<LinkId> {
+    pub(super) fn link_to_continue(
+        &self,
+        schedule: &ScheduleRecord,
+        location: &Location,
+    ) -> Option<ChainLinkId> {
         let base = schedule.base_at(location);
         if self.location != location.to_string() {
             return base;
         }
-        LinkId::to_continue(base, LinkId::parse(&self.link))
+        ChainLinkId::to_continue(base, ChainLinkId::parse(&self.link))
             .filter(|id| Some(id.sequence()) > self.broken_sequence)
     }
 
     /// The link that has all writes up to [`ChainRecord::saved_time_ms`].
-    pub(super) fn saved_link(&self) -> Option<LinkId> {
-        if self.saved_time_ms == 0 { None } else { LinkId::parse(&self.link) }
+    pub(super) fn saved_link(&self) -> Option<ChainLinkId> {
+        if self.saved_time_ms == 0 { None } else { ChainLinkId::parse(&self.link) }
     }
 
     /// How long after the last write of this record `node` claims the turn.
@@ -152,7 +156,13 @@ impl ChainRecord {
         ChainRecord { term: self.term.saturating_add(1), ..ChainRecord::default() }
     }
 
-    pub(super) fn succeed(&mut self, link: LinkId, base_need: BaseNeed, saved_time_ms: u64, fork: String) {
+    pub(super) fn succeed(
+        &mut self,
+        link: ChainLinkId,
+        base_need: BaseNeed,
+        saved_time_ms: u64,
+        fork: String,
+    ) {
         (self.link, self.base_need) = (link.to_string(), base_need);
         (self.saved_time_ms, self.fork) = (saved_time_ms, fork);
         (self.failures, self.error) = (0, String::new());
@@ -169,7 +179,7 @@ impl ChainRecord {
     }
 
     /// Like [`ChainRecord::break_at`], for a chain that cannot be restored.
-    pub(super) fn lose(&mut self, link: LinkId, why: &Diagnostic, time_ms: u64) {
+    pub(super) fn lose(&mut self, link: ChainLinkId, why: &Diagnostic, time_ms: u64) {
         let cause: String =
             format!("{}: {}", why.message, why.cause).chars().take(SENTENCE_CHARS_MAX).collect();
         self.break_at(link, cause.clone());
@@ -183,7 +193,7 @@ impl ChainRecord {
     }
 
     /// Ends the chain of this link, and the turn.
-    pub(super) fn break_at(&mut self, link: LinkId, error: String) {
+    pub(super) fn break_at(&mut self, link: ChainLinkId, error: String) {
         (self.broken_sequence, self.breaks) = (Some(link.sequence()), self.breaks.saturating_add(1));
         (self.is_held, self.error) = (false, error);
     }
@@ -316,7 +326,7 @@ mod tests {
     fn a_full_backup_is_taken_when_the_chain_needs_one_and_an_idle_ring_only_checks_its_base() {
         let (schedule, mut record) = records();
         let (base, delta) =
-            (schedule.base_at(&settings().location).unwrap(), LinkId::parse(&record.link).unwrap());
+            (schedule.base_at(&settings().location).unwrap(), ChainLinkId::parse(&record.link).unwrap());
         for (link, need, is_behind, expected) in [
             (base, BaseNeed::Daily, false, (FullBackup::CheckBase(base), 86_400)),
             (base, BaseNeed::Daily, true, (FullBackup::Base, 900)),

@@ -18,7 +18,7 @@ use crate::backup::delta::Delta;
 use crate::backup::role::is_saving;
 use crate::backup::{CHAIN_ENDED, backup_error, diagnostic};
 use core::time::Duration;
-use destination::chain::LinkId;
+use destination::chain::ChainLinkId;
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use errors::Diagnostic;
@@ -46,7 +46,7 @@ enum Unsaved {
     NoChain,
     /// This node is about to exit, and leaves the turn to the others.
     Stopping,
-    Broken(LinkId, Discontinued),
+    Broken(ChainLinkId, Discontinued),
     Failed(Diagnostic),
 }
 

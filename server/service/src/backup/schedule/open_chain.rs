@@ -6,7 +6,7 @@ use super::{claim, stop};
 use crate::Api;
 use config::backup::Location;
 use core::time::Duration;
-use destination::chain::{ChainJob, LinkId, Opened, Tip};
+use destination::chain::{ChainJob, ChainLinkId, Opened, Tip};
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use destination::save::memory_bytes;
@@ -70,7 +70,7 @@ impl ChainTask {
     /// The outer error is the destination's. The inner one says why the chain cannot be continued.
     pub(super) fn open(
         &self,
-        link: LinkId,
+        link: ChainLinkId,
         supervision: &Supervision,
     ) -> Result<Result<OpenChain, Discontinued>, Diagnostic> {
         let _memory = self.api.account().force(Class::Backups, memory_bytes(&self.location, 0));

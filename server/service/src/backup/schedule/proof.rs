@@ -8,7 +8,7 @@
 use super::Schedule;
 use super::record::sentence;
 use super::worker::Worker;
-use destination::chain::{ChainJob, LinkId, Tip, is_damage};
+use destination::chain::{ChainJob, ChainLinkId, Tip, is_damage};
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use destination::save::memory_bytes;
@@ -67,7 +67,7 @@ impl Proof {
     }
 
     /// Why the chain of this link cannot be restored, if a check has found that.
-    pub(super) fn damage(&self, link: LinkId) -> Option<Diagnostic> {
+    pub(super) fn damage(&self, link: ChainLinkId) -> Option<Diagnostic> {
         let state = self.0.lock();
         let is_checked = state.subject.as_ref()?.tip.id.sequence() == link.sequence();
         state.damage.clone().filter(|_| is_checked)
@@ -95,7 +95,7 @@ impl Proof {
     }
 }
 
-type Check = fn(&ChainJob<'_>, LinkId) -> Result<Option<Diagnostic>, Diagnostic>;
+type Check = fn(&ChainJob<'_>, ChainLinkId) -> Result<Option<Diagnostic>, Diagnostic>;
 
 impl Schedule<'_> {
     pub(super) async fn prove_continuously(&self) {

@@ -6,7 +6,7 @@ use super::claim::{Claim, deference};
 use config::backup::{BackupSettings, Location};
 use core::num::NonZeroU64;
 use core::time::Duration;
-use destination::chain::LinkId;
+use destination::chain::ChainLinkId;
 use destination::name::BackupName;
 use destination::save::{KeyCheck, Saved};
 use errors::{Diagnostic, count_text};
@@ -63,7 +63,7 @@ pub(super) struct LastSuccess {
     keys: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     undecryptable: Option<NonZeroU64>,
-    /// The backup's [`LinkId`], if it is the base of a chain.
+    /// The backup's [`ChainLinkId`], if it is the base of a chain.
     #[serde(skip_serializing_if = "String::is_empty")]
     base: String,
 }
@@ -166,7 +166,7 @@ impl ScheduleRecord {
         &mut self,
         location: &Location,
         saved: Saved,
-        base: Option<LinkId>,
+        base: Option<ChainLinkId>,
         duration: Duration,
         untidy: Option<String>,
     ) {
@@ -195,8 +195,8 @@ impl ScheduleRecord {
     }
 
     /// The last backup, if it is a base and went to this location.
-    pub(super) fn base_at(&self, location: &Location) -> Option<LinkId> {
-        LinkId::parse(&self.success.as_ref().filter(|last| last.location == location.to_string())?.base)
+    pub(super) fn base_at(&self, location: &Location) -> Option<ChainLinkId> {
+        ChainLinkId::parse(&self.success.as_ref().filter(|last| last.location == location.to_string())?.base)
     }
 
     /// What the last success has found wrong with the older backups.

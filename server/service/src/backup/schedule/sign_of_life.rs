@@ -9,7 +9,7 @@ use super::claim::Claim;
 use super::worker::Worker;
 use config::backup::Location;
 use core::time::Duration;
-use destination::chain::LinkId;
+use destination::chain::ChainLinkId;
 use destination::pace::Supervision;
 use destination::sign_of_life::{HourlyWriter, INTERVALS_PER_RENEWAL, SignOfLife};
 use destination::storage::Storage;
@@ -29,7 +29,7 @@ const OPEN_TIME_MAX: Duration = Duration::from_mins(15);
 #[derive(Debug)]
 struct DueSign {
     ring: RingId,
-    link: LinkId,
+    link: ChainLinkId,
     time_ms: u64,
     /// It is dropped when the write has ended.
     _waiter: Option<Sender<()>>,
@@ -45,7 +45,7 @@ pub(super) struct Signs {
 impl Signs {
     /// Has the sign of a new link written. The channel closes when that has ended, or a later sign has
     /// replaced it.
-    pub(super) fn announce(&self, ring: RingId, link: LinkId, time_ms: u64) -> Receiver<()> {
+    pub(super) fn announce(&self, ring: RingId, link: ChainLinkId, time_ms: u64) -> Receiver<()> {
         let (waiter, ended) = mpsc::channel();
         *self.latest.lock() = Some(DueSign { ring, link, time_ms, _waiter: Some(waiter) });
         self.arrived.notify_one();
@@ -125,8 +125,8 @@ impl Schedule<'_> {
 
     /// Waits until this node holds the turn, and either `renew_at` has passed or the ring has recorded a link
     /// after the `written` one, such as a new base.
-    async fn recorded_sign(&self, written: Option<LinkId>, renew_at: Instant) -> DueSign {
-        let place = |link: LinkId| (link.sequence(), link.number());
+    async fn recorded_sign(&self, written: Option<ChainLinkId>, renew_at: Instant) -> DueSign {
+        let place = |link: ChainLinkId| (link.sequence(), link.number());
         loop {
             let (_, ring, records) = self.next_poll().await;
             let is_holding = *self.api.administration.backups.is_holding.borrow();

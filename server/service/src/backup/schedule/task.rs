@@ -6,7 +6,7 @@ use super::record::ScheduleRecord;
 use super::worker::ChunkReader;
 use crate::Api;
 use config::backup::Location;
-use destination::chain::{ChainJob, LinkId};
+use destination::chain::{ChainJob, ChainLinkId};
 use destination::encryption::BackupKeys;
 use destination::line::Tenure;
 use destination::name::marker;
@@ -26,7 +26,7 @@ pub(super) enum Attempted {
     Saved {
         end: Box<AttemptEnd>,
         /// The backup's id, if it is a base.
-        base: Option<LinkId>,
+        base: Option<ChainLinkId>,
         /// That of the ring's own collection, from before the backup.
         recovery_id: u64,
     },

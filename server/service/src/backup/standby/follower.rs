@@ -11,8 +11,8 @@ use crate::backup::role::{Point, Promotion, StandbyRecord};
 use crate::ring_collection::{HISTORY_PREFIX, INDEX_PREFIX, RecordWrite, RingRecords};
 use auth::name_prefixes::BACKUP_MARK;
 use auth::ring_users;
-use backup::chain::{BrokenLink, Chain};
-use backup::{ChainEnd, FileError, Header, Link, Reader, ring_records};
+use backup::chain::{BrokenChainLink, Chain};
+use backup::{ChainEnd, ChainLink, FileError, Header, Reader, ring_records};
 use bytes::Bytes;
 use config::backup::StandbySettings;
 use core::time::Duration;
@@ -397,7 +397,7 @@ impl<'a> Follower<'a> {
             let round = self.check_partitions(record.unwrap_or_default(), records)?;
             let mut whole_links = last;
             let Err(error) = self.load(source, newest, &round, last, &mut whole_links) else { break };
-            let broken = BrokenLink { number: 0, error };
+            let broken = BrokenChainLink { number: 0, error };
             let is_lasting = broken.is_lasting() && !self.is_named();
             first_error.get_or_insert(broken.error);
             let Some(earlier) = whole_links.min(last).checked_sub(1).filter(|_| is_lasting) else { break };
@@ -586,7 +586,7 @@ fn follows_across(
 fn changed_records(
     source: &Source,
     newest: &Newest,
-    held: Option<&Link>,
+    held: Option<&ChainLink>,
     delta: &Header,
 ) -> Result<Option<Bytes>, Diagnostic> {
     let Some(link) = &delta.link else { return Ok(None) };

@@ -7,7 +7,7 @@
 
 use crate::backup::role::Point;
 use backup::{FileError, Header};
-use destination::points::StoredLink;
+use destination::points::StoredChainLink;
 use errors::Diagnostic;
 use messages::chain::ChainPosition;
 
@@ -38,11 +38,11 @@ pub(super) fn precedes(earlier: &Header, later: &Header) -> bool {
 
 /// `held` is the standby's point, and that link's header if it can still be read.
 pub(super) fn choose(
-    links: &[StoredLink],
+    links: &[StoredChainLink],
     held: Option<(&Point, Option<&Header>)>,
     header_of: impl Fn(&str) -> Result<Header, Diagnostic>,
 ) -> Result<Plan, Diagnostic> {
-    let missing = |link: &StoredLink| Diagnostic {
+    let missing = |link: &StoredChainLink| Diagnostic {
         fix: "wait for it to arrive, or for the source's next full backup".to_owned(),
         ..FileError::Missing.diagnose(&link.name)
     };
@@ -56,7 +56,8 @@ pub(super) fn choose(
         if let Some(number) = links.iter().position(|link| link.name == point.file) {
             return following(number, if header.is_some() { Plan::Next } else { Plan::Full });
         }
-        let is_early = |link: &StoredLink| link.time_s.is_some_and(|time_s| time_s <= point.time_ms / 1000);
+        let is_early =
+            |link: &StoredChainLink| link.time_s.is_some_and(|time_s| time_s <= point.time_ms / 1000);
         for number in (0..whole).rev().filter(|number| is_early(&links[*number])).take(HEADERS_MAX) {
             let Some(header) = header else { break };
             if precedes(&header_of(&links[number].name)?, header) {
@@ -65,7 +66,7 @@ pub(super) fn choose(
         }
     }
     let is_older =
-        |link: &StoredLink| held.is_some_and(|(point, _)| link.time_s < Some(point.time_ms / 1000));
+        |link: &StoredChainLink| held.is_some_and(|(point, _)| link.time_s < Some(point.time_ms / 1000));
     match (whole.checked_sub(1).filter(|last| !is_older(&links[*last])), links.get(whole)) {
         (Some(last), _) => Ok(Plan::Full(last)),
         (None, Some(gap)) => Err(missing(gap)),
@@ -86,7 +87,7 @@ pub(super) fn older_than_held() -> Diagnostic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use backup::Link;
+    use backup::ChainLink;
     use ring::RingId;
     use store::chain::PartitionMark;
 
@@ -97,14 +98,14 @@ mod tests {
             ChainPosition { ring: RingId(1), restores: 0, repairs: [].into(), marks }.encode().into();
         Header {
             time_ms: 1000 * time_s,
-            link: Some(Link { position, ..Link::default() }),
+            link: Some(ChainLink { position, ..ChainLink::default() }),
             ..Header::default()
         }
     }
 
     /// Each link is named by its second, which is also its index. The standby is at `held`.
     fn plan(seconds: &[u64], missing: u64, held: Option<(u64, u64)>) -> Result<Plan, &'static str> {
-        let link = |s: &u64| StoredLink {
+        let link = |s: &u64| StoredChainLink {
             name: s.to_string(),
             time_s: Some(*s),
             bytes: (*s != missing).then_some(1),

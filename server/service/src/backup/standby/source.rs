@@ -13,7 +13,7 @@ use destination::line::{Lines, Tenure, active_ms};
 use destination::listing::{Listing, StoredBackup};
 use destination::name::{BackupName, is_delta};
 use destination::pace::Supervision;
-use destination::points::{Points, Reach, StoredLink};
+use destination::points::{Points, Reach, StoredChainLink};
 use destination::read_ahead::ReadAhead;
 use destination::sign_of_life::{INTERVALS_PER_RENEWAL, SignOfLife};
 use destination::storage::Storage;
@@ -57,7 +57,7 @@ impl Choice {
 pub(super) struct Newest {
     pub(super) ring: RingId,
     /// The files that it needs, of which there is at least one. The base comes first.
-    pub(super) links: Vec<StoredLink>,
+    pub(super) links: Vec<StoredChainLink>,
     /// All listed points of the ring, with this one last.
     history: Vec<StoredBackup>,
     /// Another ring whose backups here are newer.
@@ -328,7 +328,7 @@ pub(super) fn whole_header(reader: &Reader<'_>) -> Result<Header, FileError> {
 /// The files of one point.
 pub(super) struct PointFiles {
     storage: Rc<dyn Storage>,
-    links: Vec<StoredLink>,
+    links: Vec<StoredChainLink>,
     of_last: Decryption,
     of_earlier: Decryption,
     ahead: RefCell<ReadAhead>,

@@ -112,18 +112,18 @@ impl Records {
     ) -> Option<ControlFlow<()>> {
         let Records { pins, change_log, records, collections, .. } = self;
         let pin = &mut pins[pin_position];
-        // `link` is the extra state of a pin that was made for a chain. It keeps the plan from one call to
-        // the next.
-        let link = pin.link.as_mut()?;
+        // `chain_link` is the extra state of a pin that was made for a chain. It keeps the plan from one call
+        // to the next.
+        let chain_link = pin.chain_link.as_mut()?;
         let start = LogProgress::After(since.index);
         let end = pin.summary.index;
-        if link.plan.as_ref().is_some_and(|plan| plan.since != since) {
+        if chain_link.plan.as_ref().is_some_and(|plan| plan.since != since) {
             return None;
         }
         // The log of plain keys is needed only for removals, since writes are found by their versions.
-        // `link.removed` is the version of the last removal.
-        let keys = if link.removed > since.version { start } else { LogProgress::Complete };
-        let mut plan = link.plan.take().unwrap_or(DeltaPlan {
+        // `chain_link.removed` is the version of the last removal.
+        let keys = if chain_link.removed > since.version { start } else { LogProgress::Complete };
+        let mut plan = chain_link.plan.take().unwrap_or(DeltaPlan {
             since,
             keys,
             collections: start,
@@ -152,7 +152,7 @@ impl Records {
                 }
             });
         }
-        pin.link.as_mut()?.plan = Some(plan);
+        pin.chain_link.as_mut()?.plan = Some(plan);
         Some(flow)
     }
 }

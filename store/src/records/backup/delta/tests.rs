@@ -62,7 +62,7 @@ fn apply(copy: &mut Entries, changes: &[BackupChange]) {
 
 /// Pins the state, and returns its mark and its entries.
 fn pin(log: &mut TestLog, committed: &[TxId]) -> (PartitionMark, Entries) {
-    let mark = log.records.pin_for_link(PIN, log.index).expect("there is room").mark;
+    let mark = log.records.pin_for_chain_link(PIN, log.index).expect("there is room").mark;
     assert_eq!(log.records.pinned_page((PIN, mark.index), None, &[], usize::MAX), None);
     log.records.resolve_cut(PIN.backup, committed);
     let page = log.records.pinned_page((PIN, mark.index), None, &[], usize::MAX).expect("it is resolved");

@@ -33,11 +33,11 @@ const OPEN_SNAPSHOT: Request = Request::ClientSnapshot(ClientSnapshotRequest::Op
 type Script = fn(&mut Hosts);
 
 fn begin_request(since: Option<&ChainState>) -> BackupRequest {
-    BackupRequest::BeginLink { since: since.map(|chain| chain.position.clone()) }
+    BackupRequest::BeginChainLink { since: since.map(|chain| chain.position.clone()) }
 }
 
 fn read_base(h: &mut Hosts, host: u16, begun: BackupReply) -> ChainState {
-    let BackupReply::LinkBegun { backup, position, partitions, founding_replicas, .. } = begun else {
+    let BackupReply::ChainLinkBegun { backup, position, partitions, founding_replicas, .. } = begun else {
         panic!("it began with {begun:?}")
     };
     let partitions = Space::new(founding_replicas).and_then(|space| Partitions::new(space, partitions));
@@ -59,7 +59,9 @@ fn base(h: &mut Hosts, host: u16) -> ChainState {
 
 /// Adds a delta that has begun to the chain, and returns its changes.
 fn read_delta(h: &mut Hosts, host: u16, chain: &mut ChainState, begun: BackupReply) -> Vec<BackupChange> {
-    let BackupReply::LinkBegun { backup, position, .. } = begun else { panic!("it began with {begun:?}") };
+    let BackupReply::ChainLinkBegun { backup, position, .. } = begun else {
+        panic!("it began with {begun:?}")
+    };
     let mut all = Vec::new();
     loop {
         let page = backup_step(h, host, BackupRequest::Next { backup });
@@ -298,8 +300,8 @@ fn waiting_snapshots_join_a_link_and_too_many_do_not_stop_it() {
         (h.submit(2, OPEN_SNAPSHOT), h.submit(3, Request::Backup(Box::new(begin_request(Some(&chain))))));
     let Some(Reply::Backup(begun)) = h.reply(link) else { panic!("no link") };
     let begun = begun.expect("it begins");
-    let pin = messages::chain::link_pin(open(&mut h, snapshot).cut);
-    assert_matches!(begun, BackupReply::LinkBegun { backup, .. } if backup == pin.backup);
+    let pin = messages::chain::chain_link_pin(open(&mut h, snapshot).cut);
+    assert_matches!(begun, BackupReply::ChainLinkBegun { backup, .. } if backup == pin.backup);
     read_delta(&mut h, 3, &mut chain, begun);
 
     for _ in 2..CUTS_MAX {

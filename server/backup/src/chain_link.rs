@@ -2,13 +2,13 @@
 //!
 //! Invariant: the header and the SHA-256 of a chain's last link are enough to continue the chain.
 
-use crate::{DELTAS_MAX, Header, Link, Summary};
+use crate::{ChainLink, DELTAS_MAX, Header, Summary};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 /// What a ring says about the cut of a base or a delta.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkCut {
+pub struct ChainLinkCut {
     /// What the next delta starts from.
     pub position: Bytes,
     /// The ring's number of partitions.
@@ -23,17 +23,17 @@ fn digest(bytes: &[u8]) -> Bytes {
 
 impl Header {
     /// Makes the header of a full backup that of a chain's base.
-    pub fn into_base(self, cut: LinkCut) -> Header {
+    pub fn into_base(self, cut: ChainLinkCut) -> Header {
         Header { link: Some(self.base_link(cut)), ..self }
     }
 
-    fn base_link(&self, cut: LinkCut) -> Link {
-        Link {
+    fn base_link(&self, cut: ChainLinkCut) -> ChainLink {
+        ChainLink {
             position: cut.position,
             partitions: cut.partitions,
             founding_replicas: cut.founding_replicas.into(),
             ring_records_sha256: digest(&self.ring_records),
-            ..Link::default()
+            ..ChainLink::default()
         }
     }
 }
@@ -41,7 +41,7 @@ impl Header {
 /// The last link of a chain, as far as the next one depends on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainEnd {
-    link: Link,
+    link: ChainLink,
     ring: u64,
     time_ms: u64,
     sha256: [u8; 32],
@@ -55,7 +55,7 @@ impl ChainEnd {
         let link = header.link.as_ref().filter(|_| header.has_valid_link())?;
         let base_sha256 = if link.number == 0 { sha256 } else { link.base_sha256[..].try_into().ok()? };
         // The header's fields share one buffer with the ring's records, which can have megabytes.
-        let link = Link {
+        let link = ChainLink {
             position: Bytes::copy_from_slice(&link.position),
             base_sha256: Bytes::new(),
             previous_sha256: Bytes::new(),
@@ -112,9 +112,9 @@ impl ChainEnd {
 
     /// Makes the header of a full backup that of the next delta. It keeps the ring's records only if they
     /// have changed.
-    pub fn next_header(&self, mut header: Header, cut: LinkCut) -> Header {
+    pub fn next_header(&self, mut header: Header, cut: ChainLinkCut) -> Header {
         assert!(!self.is_full(), "a chain has at most {DELTAS_MAX} deltas");
-        let mut link = Link {
+        let mut link = ChainLink {
             number: self.link.number + 1,
             base_sha256: Bytes::copy_from_slice(&self.base_sha256),
             previous_sha256: Bytes::copy_from_slice(&self.sha256),
