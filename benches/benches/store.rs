@@ -4,6 +4,7 @@ use benches::{key, put};
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use num_bigint::BigInt;
 use ring::NodeId;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use store::{Change, Command, CommandResult, Data, Record, Records, Value};
@@ -17,7 +18,7 @@ fn records() -> (Records, u64) {
     for i in 0..KEYS {
         let number = u64::from(i) + 1;
         let answer = all.apply(1 + number, &put(key(i), number));
-        assert!(matches!(answer, CommandResult::Done { .. }), "a write: {answer:?}");
+        assert_matches!(answer, CommandResult::Done { .. }, "a write");
     }
     (all, 1 + u64::from(KEYS))
 }

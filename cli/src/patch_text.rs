@@ -88,12 +88,13 @@ pub(crate) fn parse(text: &str, format: Option<PatchFormat>) -> Result<Patch, Di
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn the_format_follows_from_the_type_unless_it_is_given() {
-        assert!(matches!(parse("{}", None), Ok(Patch::Merge(_))));
-        assert!(matches!(parse("[]", None), Ok(Patch::Operations(_))));
-        assert!(matches!(parse("[1]", Some(PatchFormat::Merge)), Ok(Patch::Merge(_))));
+        assert_matches!(parse("{}", None), Ok(Patch::Merge(_)));
+        assert_matches!(parse("[]", None), Ok(Patch::Operations(_)));
+        assert_matches!(parse("[1]", Some(PatchFormat::Merge)), Ok(Patch::Merge(_)));
         assert!(parse("null", None).is_err() && parse("{}", Some(PatchFormat::Json)).is_err());
     }
 
@@ -104,7 +105,7 @@ mod tests {
         {
             let as_json_patch = parse(operation, Some(PatchFormat::Json));
             assert!(as_json_patch.is_err_and(|e| e.cause.contains("brackets")), "{operation}");
-            assert!(matches!(parse(operation, None), Ok(Patch::Merge(_))));
+            assert_matches!(parse(operation, None), Ok(Patch::Merge(_)));
         }
         for document in
             [r#"{"op": "add"}"#, r#"{"path": "/tmp"}"#, r#"{"op": "GET", "path": "/", "status": 200}"#]

@@ -36,7 +36,7 @@ use std::time::Duration;
 ///
 /// # async fn example(kv: Client) -> Result<(), client::Error> {
 /// for keys in [kv.keys(None), kv.keys(Some("limits"))] {
-///     let (_, hits) = keys.add_on_number("hits/ann", Value::int(1), Some(Duration::from_secs(60))).await?;
+///     let (_, hits) = keys.add_on_number("hits/ann", Value::int(1), Some(Duration::from_mins(1))).await?;
 ///     println!("{hits:?} in this minute");
 /// }
 /// # Ok(())

@@ -20,7 +20,7 @@ pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(40);
 /// use std::time::Duration;
 ///
 /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
-/// let read = kv.get_stale("config", Some(Duration::from_secs(300))).await?;
+/// let read = kv.get_stale("config", Some(Duration::from_mins(5))).await?;
 /// println!("{:?}, at most {:?} old", read.value, read.age);
 /// # Ok(())
 /// # }

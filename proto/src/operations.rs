@@ -124,6 +124,7 @@ impl TryFrom<v1::Operation> for OperationKind {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn an_operation_has_exactly_one_kind() {
@@ -136,8 +137,8 @@ mod tests {
             let wire = v1::Operation::from(kind.clone());
             assert_eq!(wire.clone().try_into().ok(), Some(kind));
             let both = v1::Operation { kind: Some(Kind::Get(Default::default())), ..wire };
-            assert!(matches!(OperationKind::try_from(both), Err(WireError::SeveralKinds)));
+            assert_matches!(OperationKind::try_from(both), Err(WireError::SeveralKinds));
         }
-        assert!(matches!(OperationKind::try_from(v1::Operation::default()), Err(WireError::NoValue)));
+        assert_matches!(OperationKind::try_from(v1::Operation::default()), Err(WireError::NoValue));
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let mut ring = ring_of_all_protocols().env(&[FEWER_PARTITIONS]).start_durable(&scratch("churn")?)?;
     let runtime = benches::runtime()?;
     let clients = runtime.block_on(Clients::start(&ring.client_addrs()))?;
-    let (began, length) = (Instant::now(), Duration::from_secs(60 * settings.minutes) / PERIODS);
+    let (began, length) = (Instant::now(), Duration::from_mins(settings.minutes) / PERIODS);
     let mut samples = Samples::new()?;
     for period in 1..=PERIODS {
         clients.use_nodes(RESTARTED);

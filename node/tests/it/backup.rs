@@ -24,6 +24,7 @@ use harness::process::Node;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value as Json;
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -140,7 +141,7 @@ async fn everything_is_restored_into_a_ring_of_another_size() {
         (lasting, Vec::from_iter(expiring.iter().filter_map(|entry| Some(entry.expiring()?.2))))
     });
     assert!(before == after && full_ms == [3_600_000]);
-    assert!(matches!(left_ms[..], [3_000_000..=3_600_000]), "{left_ms:?}");
+    assert_matches!(left_ms[..], [3_000_000..=3_600_000]);
     assert!(new.put("k0", Value::int(1)).await.unwrap() >= first);
     assert!(new.collection("jobs").put("k0", &Value::int(1)).await.unwrap() >= first);
     assert!(new.collection("unused").put("k", &Value::int(1)).await.unwrap() >= first);
@@ -204,7 +205,7 @@ async fn bad_files_change_nothing_and_an_interrupted_restore_is_repeated() {
     assert_eq!(kv.load_block(garbage).await.unwrap_err().detail().unwrap().code, "KV-BAK-004");
     let impatient = Client::builder([node.endpoint()]).deadline(Duration::from_millis(300));
     let read = impatient.connect().await.unwrap().collection("etcd").get("/a").await;
-    assert!(matches!(read, Err(Error::Unavailable(_) | Error::Unknown(_))), "{read:?}");
+    assert_matches!(read, Err(Error::Unavailable(_) | Error::Unknown(_)));
     assert_eq!(refused(&node, &["backup", &bad]), "KV-BAK-009");
 
     let restored =

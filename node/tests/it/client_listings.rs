@@ -4,6 +4,7 @@
 
 use crate::common::faulty::FaultyNode;
 use client::{Client, Condition, Error, Filter, Listing, Transaction, Value};
+use std::assert_matches;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ async fn a_count_of_plain_keys_is_checked_however_the_closure_ends() {
         let result = kv.transaction(body).await;
         assert_eq!(runs.load(Ordering::Relaxed), 2, "{prefix}: {result:?}");
         if fails {
-            assert!(matches!(result, Err(Error::NotFound(_))), "{result:?}");
+            assert_matches!(result, Err(Error::NotFound(_)));
         } else {
             assert_eq!(result, Ok(1 + u64::from(writes)));
         }

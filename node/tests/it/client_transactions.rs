@@ -8,6 +8,7 @@ use client::{Client, Condition, Entry, Error, Operation, Patch, Value};
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::{Failure, Reply, Request};
 use parking_lot::Mutex;
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,8 +86,8 @@ fn code(error: &Error) -> &str {
 async fn a_handle_that_outlives_its_closure_accepts_no_write() {
     let (_node, kv) = start().await;
     let tx = kv.transaction(|tx| async move { Ok(tx) }).await.unwrap();
-    assert!(matches!(tx.put("a", &Value::int(1)).await, Err(Error::Rejected(_))));
-    assert!(matches!(tx.delete("a").await, Err(Error::Rejected(_))));
+    assert_matches!(tx.put("a", &Value::int(1)).await, Err(Error::Rejected(_)));
+    assert_matches!(tx.delete("a").await, Err(Error::Rejected(_)));
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 use crate::common::folder::{Folder, run};
 use config::{Layers, Listen, Settings, parse_scalaris_file};
 use errors::Diagnostic;
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 fn settings(flags: &[(&'static str, &str)]) -> Result<Settings, Diagnostic> {
@@ -79,11 +80,8 @@ fn scalaris_local_cfg_is_read() {
     assert_eq!(layers.get("join").0, "10.2.1.3:14195,[10::1]:14196");
     assert_eq!(read.required_replication_factor(), Some(4));
     assert!(layers.get("listen").1.to_string().ends_with("scalaris.local.cfg:9"));
-    assert!(
-        matches!(&read.log.warnings[..], [w] if w.ends_with(": docroot, mgmt_server, ratio")),
-        "{:?}",
-        read.log
-    );
+    assert_matches!(&read.log.warnings[..], [w] if w.ends_with(": docroot, mgmt_server, ratio"), "{:?}",
+        read.log);
 
     let capitals = folder.path("SCALARIS.CFG");
     std::fs::write(&capitals, text).unwrap();

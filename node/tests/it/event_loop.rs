@@ -12,6 +12,7 @@ use ring::{NodeId, NodeRef};
 use runtime::event_loop::{Clock, LoopSetup, start};
 use runtime::handle::NodeHandle;
 use runtime::peer::{PeerOptions, Peers};
+use std::assert_matches;
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -28,7 +29,7 @@ async fn the_loop_replies_and_exits_when_the_last_handle_is_dropped() {
         waiting.push(handle.submit(Request::Status).await.unwrap());
     }
     for pending in waiting {
-        assert!(matches!(pending.answer().await, Ok(Reply::Status(_))));
+        assert_matches!(pending.answer().await, Ok(Reply::Status(_)));
     }
     drop(handle);
     timeout(Duration::from_secs(10), running.ended()).await.unwrap();

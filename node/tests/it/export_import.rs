@@ -20,6 +20,7 @@ use proptest::prelude::*;
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -432,7 +433,7 @@ fn a_ring_exports_each_key_once_without_a_node_and_fails_without_a_quorum() {
 
     nodes.pop();
     let failed = run(&nodes[0], &["export", &path, "--timeout", "200ms"], b"");
-    assert!(matches!(failed.code, 5 | 6), "{failed:?}");
+    assert_matches!(failed.code, 5 | 6, "{failed:?}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), file);
     assert_eq!(std::fs::read_dir(folder.path("")).unwrap().count(), 1);
 }

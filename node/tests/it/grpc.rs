@@ -13,6 +13,7 @@ use messages::{Failure, Reply, Request};
 use proto::v1;
 use proto::v1::kv_client::KvClient;
 use proto::v1::transactions_client::TransactionsClient;
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -71,13 +72,13 @@ async fn conflicts_are_aborted_with_the_present_state() {
     assert_eq!((detail.code.as_str(), detail.status), ("KV-CON-003", Code::Aborted));
     assert_eq!(e.outcome(), Outcome::NotDone);
     let e = kv.put_if("k", Value::int(1), Condition::Absent).await.unwrap_err();
-    assert!(matches!(e, Error::Conflict { .. }), "{e:?}");
+    assert_matches!(e, Error::Conflict { .. });
     let e = kv.put_if("gone", Value::int(1), Condition::Version(3)).await.unwrap_err();
-    assert!(matches!(e, Error::Conflict { version: 0, .. }), "{e:?}");
+    assert_matches!(e, Error::Conflict { version: 0, .. });
     let e = kv.test_and_set("gone", Value::int(1), Value::int(2)).await.unwrap_err();
-    assert!(matches!(e, Error::NotFound(_)), "{e:?}");
+    assert_matches!(e, Error::NotFound(_));
     let e = kv.add_on_number("k", Value::int(1)).await.unwrap_err();
-    assert!(matches!(&e, Error::WrongType(d) if d.cause.contains("found string")), "{e:?}");
+    assert_matches!(&e, Error::WrongType(d) if d.cause.contains("found string"));
 }
 
 #[tokio::test]
@@ -89,7 +90,7 @@ async fn the_client_retries_unapplied_writes_but_never_unknown_outcomes() {
     assert_eq!(e.outcome(), Outcome::Unknown);
     assert_eq!(node.changes(), 1);
     let e = kv.put(DEAD_KEY, Value::int(1)).await.unwrap_err();
-    assert!(matches!(e, Error::Unavailable(_)), "{e:?}");
+    assert_matches!(e, Error::Unavailable(_));
     let e = kv.put(SILENT_KEY, Value::int(1)).await.unwrap_err();
     assert_eq!(e.outcome(), Outcome::Unknown);
     let mut failures = vec![Failure::Unavailable { waited: Duration::ZERO }; 2];
@@ -170,7 +171,7 @@ async fn the_client_fails_over_and_learns_the_ring() {
         }
     }
     let e = Client::connect([closed_port]).await.unwrap_err();
-    assert!(matches!(&e, Error::CannotConnect { tried } if tried.len() == 1), "{e:?}");
+    assert_matches!(&e, Error::CannotConnect { tried } if tried.len() == 1);
 }
 
 #[tokio::test]
@@ -192,13 +193,13 @@ async fn each_operation_of_a_batch_has_its_own_result() {
         .unwrap();
     assert!(results[0].is_ok());
     assert_eq!(results[1].as_ref().unwrap().value, Some(v));
-    assert!(matches!(results[2], Err(Error::NotFound(_))));
-    assert!(matches!(results[3], Err(Error::WrongType(_))));
+    assert_matches!(results[2], Err(Error::NotFound(_)));
+    assert_matches!(results[3], Err(Error::WrongType(_)));
     assert!(!results[4].as_ref().unwrap().existed);
-    assert!(matches!(results[5], Err(Error::Unknown(_))));
+    assert_matches!(results[5], Err(Error::Unknown(_)));
     let many = vec![Operation::get("k"); 1001];
     let e = kv.batch(&many).await.unwrap_err();
-    assert!(matches!(&e, Error::Rejected(d) if d.code == "KV-REQ-002" && d.cause.contains("1001")), "{e:?}");
+    assert_matches!(&e, Error::Rejected(d) if d.code == "KV-REQ-002" && d.cause.contains("1001"));
 }
 
 #[tokio::test]
@@ -214,7 +215,7 @@ async fn the_total_value_size_of_a_batch_response_is_bounded() {
     let results = kv.batch(&operations).await.unwrap();
     assert!(results[..64].iter().all(|r| r.as_ref().unwrap().value.as_ref() == Some(&v)));
     for refused in [&results[64], &results[65], &results[67]] {
-        assert!(matches!(refused, Err(Error::Rejected(d)) if d.code == "KV-REQ-002"), "{refused:?}");
+        assert_matches!(refused, Err(Error::Rejected(d)) if d.code == "KV-REQ-002");
     }
     assert!(results[66].is_ok(), "writes are still applied");
 }

@@ -12,6 +12,7 @@ use harness::http::Headers;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -380,5 +381,5 @@ async fn a_grpc_call_gets_the_stored_form_of_a_document_only_if_it_asks_for_it()
     assert_eq!(kv.describe(asking()).await.unwrap().into_inner().value.unwrap().kind, stored);
     let described = kv.describe(get.clone()).await;
     let kind = described.unwrap().into_inner().value.unwrap().kind;
-    assert!(matches!(kind, Some(Kind::ObjectValue(_))), "{kind:?}");
+    assert_matches!(kind, Some(Kind::ObjectValue(_)));
 }

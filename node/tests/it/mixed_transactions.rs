@@ -10,6 +10,7 @@ use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::commit::{OnceCommit, PointRequest};
 use messages::{Failure, Reply, Request};
 use parking_lot::Mutex;
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -152,7 +153,7 @@ async fn both_kinds_of_keys_change_together_or_not_at_all() {
         assert_eq!(code(kv.prepare_and_commit(&operations).await), "KV-CON-001");
         let operations = &operations;
         let ignored = kv.transaction(|tx| async move { tx.run(operations).await }).await;
-        assert!(matches!(ignored, Err(Error::Rejected(_))), "{ignored:?}");
+        assert_matches!(ignored, Err(Error::Rejected(_)));
         assert_eq!(code(ignored), "KV-TX-004");
     }
     assert_eq!(both(&kv).await, [2, 11]);
@@ -567,7 +568,7 @@ async fn only_a_denial_makes_the_closure_run_again() {
     let seen = Seen::at(node, std::iter::repeat_with(lost_request).take(1000));
     let impatient = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(2));
     let result = impatient.connect().await.unwrap().commit(&add_to_both()).await;
-    assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+    assert_matches!(result, Err(Error::Unknown(_)));
     let commits = seen.commits();
     assert!(commits.len() > 1 && commits.iter().all(|commit| *commit == commits[0]));
 }
@@ -581,7 +582,7 @@ async fn a_forgotten_point_leaves_the_outcome_unknown_unless_nothing_was_written
     {
         let (sendings, seen) = (faults.len(), Seen::at(&node, faults));
         let result = kv.transaction(add_to_both_in_closure).await;
-        assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+        assert_matches!(result, Err(Error::Unknown(_)));
         assert_eq!(
             (code(result).as_str(), seen.commits().len(), seen.points().len()),
             ("KV-TX-005", sendings, 0)

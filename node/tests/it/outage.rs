@@ -10,6 +10,7 @@ use client::{Client, Error, Outcome, Value};
 use harness::address::addresses;
 use harness::process::Node;
 use serde_json::Value as Json;
+use std::assert_matches;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -171,6 +172,6 @@ async fn only_a_write_has_an_unknown_outcome_when_no_response_comes() {
     let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_millis(200));
     let kv = builder.route_to_leader(false).connect().await.unwrap();
     let read = kv.get(SILENT_KEY).await.unwrap_err();
-    assert!(matches!(&read, Error::Unavailable(detail) if detail.code == "KV-OP-006"), "{read:?}");
+    assert_matches!(&read, Error::Unavailable(detail) if detail.code == "KV-OP-006");
     assert_eq!(kv.put(SILENT_KEY, Value::int(1)).await.unwrap_err().outcome(), Outcome::Unknown);
 }

@@ -6,6 +6,7 @@ use crate::data_commands::run;
 use crate::json_api::{assert_error, call, call_with};
 use client::{Client, Condition, Keys, Listed, Listing, Operation, Ttl, Value};
 use serde_json::json;
+use std::assert_matches;
 
 /// Some keys are prefixes of others or of folders, one folder is large, and the last two keys lie just
 /// outside "p/".
@@ -153,10 +154,7 @@ async fn a_ttl_is_read_without_the_value() {
         let version = keys.put("k", Value::string("text"), Condition::Always, Some(hour)).await.unwrap();
         keys.put("k/1", Value::int(1), Condition::Always, None).await.unwrap();
         let read = keys.version_and_ttl("k").await.unwrap();
-        assert!(
-            matches!(read, Some((read, Ttl::Remaining(left))) if read == version && left > hour / 2),
-            "{read:?}"
-        );
+        assert_matches!(read, Some((read, Ttl::Remaining(left))) if read == version && left > hour / 2);
         assert_eq!((keys.ttl("k/1").await.unwrap(), keys.ttl("k/").await.unwrap()), (Some(Ttl::Never), None));
         let mut request = json!({ "key": "k", "omit_value": true });
         collection.iter().for_each(|name| request["collection"] = json!(name));

@@ -435,10 +435,7 @@ async fn an_idle_connection_is_closed_and_reopened_on_demand() {
         sleep(Duration::from_millis(150)).await;
     }
     while let Ok(input) = a.inputs.try_recv() {
-        assert!(
-            matches!(input, PeerInput::Protocol(..)),
-            "an idle close is not reported as a lost connection: {input:?}"
-        );
+        assert_matches!(input, PeerInput::Protocol(..), "an idle close is not reported as a lost connection");
     }
 }
 

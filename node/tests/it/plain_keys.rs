@@ -5,6 +5,7 @@ use crate::common::launch;
 use client::{Client, Condition, Find, Operation, Ttl, Value};
 use harness::process::Node;
 use ring::{Partitions, Space};
+use std::assert_matches;
 use std::time::Duration;
 
 async fn put_all(kv: &Client, keys: &[String]) {
@@ -65,7 +66,7 @@ async fn every_node_reports_the_time_that_a_key_has_left() {
         let node = Client::builder([endpoint]).route_to_leader(false).connect().await.unwrap();
         let read = node.describe("session").await.unwrap().unwrap();
         assert_eq!((read.value, read.version), (Value::int(7), version));
-        assert!(matches!(read.ttl, Ttl::Remaining(left) if left < hour && left > hour / 2), "{:?}", read.ttl);
+        assert_matches!(read.ttl, Ttl::Remaining(left) if left < hour && left > hour / 2);
         assert_eq!(node.describe("lasting").await.unwrap().unwrap().ttl, Ttl::Never);
         assert_eq!(node.describe("sessio").await.unwrap(), None);
         let stale = node.describe_stale("session", Some(Duration::ZERO)).await.unwrap();

@@ -6,6 +6,7 @@ use crate::common::launch::{self, Requests};
 use crate::common::report_skip;
 use harness::address::address;
 use harness::process::Node;
+use std::assert_matches;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -43,7 +44,7 @@ fn a_limit_in_per_cent_gives_way_to_other_processes_and_a_size_does_not() {
         node.http("POST", "/kvnode/v1/kv/put", &[], &body).status
     };
     let refusal = (0..24).map(|n| (n, put(&sharing, n))).find(|(_, status)| *status != 200);
-    assert!(matches!(refusal, Some((8..=16, 507))), "{refusal:?}");
+    assert_matches!(refusal, Some((8..=16, 507)));
     assert!((0..24).all(|n| put(&sized, n) == 200));
     let status = sharing.run_cli(&["status"]).1;
     assert!(status.contains("refused"), "{status}");

@@ -5,6 +5,7 @@ use crate::common::launch::{self, kvnode};
 use client::{Client, Condition, Document, Filter, Find, Operation, Range, Snapshot, Span, Ttl, Value, v1};
 use harness::process::Node;
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
@@ -79,7 +80,7 @@ async fn large_values_long_keys_ttls_and_collections_are_those_of_the_snapshot()
     assert!(found.len() == 3 && found.iter().all(|document| document.value.as_ref() == Some(&large)));
     assert_eq!(snapshot.list_keys("l", Some(&names[1]), 0).await.unwrap().keys.len(), 1);
     let ttls: Vec<_> = find_all(&snapshot, Find::prefix("t/")).await.iter().map(|d| d.ttl).collect();
-    assert!(matches!(ttls[..], [Ttl::Remaining(whole), Ttl::Remaining(left)] if left < whole), "{ttls:?}");
+    assert_matches!(ttls[..], [Ttl::Remaining(whole), Ttl::Remaining(left)] if left < whole);
     let mut items = Vec::new();
     for (name, revision) in snapshot.collections().await.unwrap() {
         let page = kv.collection(&name).range(Range::of(Span::prefix("")).at(revision)).await.unwrap();

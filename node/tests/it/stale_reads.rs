@@ -7,6 +7,7 @@ use client::v1::transactions_client::TransactionsClient;
 use client::v1::{self, operation, operation_result};
 use client::{Client, Condition, Data, Edit, Listed, Listing, Operation, Span, Ttl, Value};
 use harness::process::Node;
+use std::assert_matches;
 use std::time::Duration;
 use tonic::Code;
 
@@ -48,7 +49,7 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
     let batch =
         KvClient::new(channel.clone()).batch(v1::BatchRequest { operations: operations.clone() }).await;
     let result = batch.unwrap().into_inner().results.remove(0).kind;
-    assert!(matches!(&result, Some(operation_result::Kind::Get(got)) if got.stale.is_some()), "{result:?}");
+    assert_matches!(&result, Some(operation_result::Kind::Get(got)) if got.stale.is_some());
     let transaction = v1::ExecuteRequest { operations, ..Default::default() };
     let refused = TransactionsClient::new(channel).execute(transaction).await.unwrap_err();
     assert!(refused.code() == Code::InvalidArgument && refused.message().contains("stale"), "{refused}");
@@ -75,7 +76,7 @@ async fn a_stale_listing_with_values_has_them_with_their_ttls_in_both_directions
             let Listed::Plain(listed, value) = listed else { panic!("{listed:?}") };
             assert_eq!(listed.key, key(n));
             assert_eq!(value, Some(Value::int(n)));
-            assert!(matches!(listed.ttl, Ttl::Remaining(_)), "{listed:?}");
+            assert_matches!(listed.ttl, Ttl::Remaining(_), "{listed:?}");
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::background::Background;
 use crate::common::launch::{self, Requests, wait};
 use client::{Client, Collection, Error, Span, Value};
 use harness::process::Node;
+use std::assert_matches;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -44,7 +45,7 @@ async fn a_watch_ends_when_the_ring_is_recreated_whatever_its_revision() {
         assert!(command.exit_code() == Some(4) && command.output().contains("KV-COL-001"));
         for _ in 0..2 {
             let ended = timeout(Duration::from_secs(30), watch.next()).await.unwrap();
-            assert!(matches!(&ended, Err(Error::Rejected(e)) if e.code == "KV-COL-001"), "{ended:?}");
+            assert_matches!(&ended, Err(Error::Rejected(e)) if e.code == "KV-COL-001");
         }
     }
 }

@@ -18,6 +18,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use proto::v1;
 use proto::v1::kv_client::KvClient;
 use proto::v1::transactions_client::TransactionsClient;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -116,10 +117,7 @@ async fn complete_trace(
             let ids: BTreeSet<Vec<u8>> = all.iter().map(|(_, s)| s.span_id.clone()).collect();
             assert_eq!(ids.len(), all.len(), "a span was exported twice: {all:?}");
             let roots: Vec<_> = all.iter().filter(|(_, s)| !ids.contains(&s.parent_span_id)).collect();
-            assert!(
-                matches!(roots.as_slice(), [(_, s)] if s.parent_span_id == 9u64.to_be_bytes()),
-                "{all:?}"
-            );
+            assert_matches!(roots.as_slice(), [(_, s)] if s.parent_span_id == 9u64.to_be_bytes(), "{all:?}");
             assert!(all.iter().all(|(_, s)| s.start_time_unix_nano <= s.end_time_unix_nano));
             return all;
         }

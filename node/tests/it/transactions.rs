@@ -8,6 +8,7 @@ use harness::process::Node;
 use proto::v1;
 use proto::v1::operation::Kind as Op;
 use proto::v1::transactions_client::TransactionsClient;
+use std::assert_matches;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -108,7 +109,7 @@ async fn a_failed_operation_aborts_the_transaction() {
     let e = kv
         .transaction(|tx| async move { tx.test_and_set("gone", &Value::int(1), &Value::int(2)).await })
         .await;
-    assert!(matches!(e, Err(Error::NotFound(_))), "{e:?}");
+    assert_matches!(e, Err(Error::NotFound(_)));
     let mut at = service(&ring[1]).await;
     let e =
         at.execute(v1::ExecuteRequest { log: vec![1, 2, 3].into(), ..Default::default() }).await.unwrap_err();
@@ -233,7 +234,7 @@ async fn ten_thousand_keys_commit_together() {
         assert_eq!(number(&kv.get(&format!("many {i}")).await.unwrap()), i % 1000);
     }
     let e = kv.put_if("many 0", Value::int(1), Condition::Absent).await.unwrap_err();
-    assert!(matches!(e, Error::Conflict { .. }));
+    assert_matches!(e, Error::Conflict { .. });
 }
 
 /// The response without its log, which names the ring.

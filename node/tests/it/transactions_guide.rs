@@ -9,6 +9,7 @@ use crate::common::launch;
 use client::{Client, Error, Span, Value};
 use examples::{book, claim, deposit, number, publish, total, transfer};
 use futures_util::future::try_join_all;
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -43,6 +44,6 @@ async fn the_examples_keep_their_invariants_under_concurrent_calls() {
     assert_eq!(successes(try_join_all(callers.map(|_| claim(kv, "7", lease))).await.unwrap()), 1);
     assert_eq!(publish(kv, &lock, "new").await, Ok(()));
     control.delete(Span::key(lock.key())).await.unwrap();
-    assert!(matches!(publish(kv, &lock, "old").await, Err(Error::Conflict { .. })));
+    assert_matches!(publish(kv, &lock, "old").await, Err(Error::Conflict { .. }));
     assert_eq!(kv.get("plan/text").await.unwrap().unwrap().value, Value::string("new"));
 }

@@ -5,6 +5,7 @@ use paxos::{
     Ballot, ElectionDelay, Entry, EntryPayload, Outbox, PaxosBody, PaxosMessage, ReconfigError, ReplicaEvent,
     SharedOp,
 };
+use std::assert_matches;
 use std::sync::Arc;
 
 #[test]
@@ -68,7 +69,7 @@ fn entries_after_a_gap_are_not_accepted() {
     let (_, to, late) = s.sent.pop().expect("only y is in flight");
     s.call(to, |r, p, out| r.handle(p, node(A), late, out));
     let answer = &s.sent.last().expect("an answer").2.body;
-    assert!(matches!(answer, PaxosBody::Accepted { has_gap: true, up_to: 1, .. }), "{answer:?}");
+    assert_matches!(answer, PaxosBody::Accepted { has_gap: true, up_to: 1, .. });
     assert_eq!(s.applied[A], "");
     s.run();
     assert_eq!(s.applied[A], "xy", "the missing entry is retransmitted immediately");

@@ -105,6 +105,7 @@ impl PartitionSet {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn dense_and_sparse_claims_are_read_back() {
@@ -113,7 +114,7 @@ mod tests {
             (vec![NodeId(1), NodeId(9)], vec![PartitionId(1), PartitionId(1022)]),
         ]);
         let claims = Claims::new(led.clone(), false);
-        assert!(matches!(claims.groups[..], [(_, PartitionSet::Bitmap(_)), (_, PartitionSet::Gaps(_))]));
+        assert_matches!(claims.groups[..], [(_, PartitionSet::Bitmap(_)), (_, PartitionSet::Gaps(_))]);
         assert_eq!(claims.groups(1024).collect::<BTreeMap<_, _>>(), led);
         assert!(
             (0..1030)

@@ -5,6 +5,7 @@ use backup::{Block, CONTENT_BYTES_MAX, Counts, ENTRIES_MAX, FileError, Header, R
 use backup::{verify, verify_collection};
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
+use std::assert_matches;
 use std::io::Read;
 use store::backup::BackupEntry;
 use store::collection::CollectionItem;
@@ -171,7 +172,7 @@ fn the_golden_file_with_a_quota_in_keys_is_read_and_written() {
 fn format_1_has_no_quotas() {
     assert_eq!(check(FORMAT_1).unwrap().format, Some(1));
     let written = Writer::new(&header(), 1).write(&[quota(b"etcd", 1)]);
-    assert!(matches!(written, Err(FileError::QuotaUnsupported(1))));
+    assert_matches!(written, Err(FileError::QuotaUnsupported(1)));
     let with_quota = file_of(&block(b'E', &delimited(&field(4, &field(1, b"etcd")))));
     assert!(check(&with_quota).unwrap_err().to_string().contains("unknown kind"));
 }
@@ -226,12 +227,9 @@ fn every_truncation_and_appendix_is_named() {
         // A snapshot is recognized by its first 20 bytes.
         for length in (0..file.len()).skip(if file == FORMAT_1 { 0 } else { 20 }) {
             let result = check(&file[..length]);
-            assert!(
-                matches!(result, Err(FileError::Truncated(at)) if at == u64::try_from(length).unwrap()),
-                "{result:?}"
-            );
+            assert_matches!(result, Err(FileError::Truncated(at)) if at == u64::try_from(length).unwrap());
         }
-        assert!(matches!(check(&[file, b"\n"].concat()), Err(FileError::Trailing(_))));
+        assert_matches!(check(&[file, b"\n"].concat()), Err(FileError::Trailing(_)));
     }
 }
 
@@ -264,10 +262,10 @@ fn swapped_blocks_are_found_by_the_sha256() {
 fn other_files_and_newer_formats_are_named() {
     let start = [&FORMAT_1[..8], &5u32.to_le_bytes()].concat();
     let newer = [&start[..], &crc32fast::hash(&start).to_le_bytes(), b"anything"].concat();
-    assert!(matches!(check(&newer), Err(FileError::Newer(5))));
-    assert!(matches!(check(br#"{"key":"an export","value":1}"#), Err(FileError::Foreign)));
+    assert_matches!(check(&newer), Err(FileError::Newer(5)));
+    assert_matches!(check(br#"{"key":"an export","value":1}"#), Err(FileError::Foreign));
     let bbolt = [&[0; 16][..], &[0xed, 0xda, 0x0c, 0xed, 2, 0, 0, 0]].concat();
-    assert!(matches!(check(&bbolt), Err(FileError::EtcdDatabase)));
+    assert_matches!(check(&bbolt), Err(FileError::EtcdDatabase));
 }
 
 #[test]
@@ -310,7 +308,7 @@ fn blocks_and_the_memory_to_read_them_are_bounded() {
     assert!(peak < 2 << 20, "{peak} bytes");
 
     let too_large = key(b"k", Value::bytes(&vec![0; CONTENT_BYTES_MAX]), 1, None);
-    assert!(matches!(Writer::new(&header(), 1).write(&[too_large]), Err(FileError::EntryTooLarge(_))));
+    assert_matches!(Writer::new(&header(), 1).write(&[too_large]), Err(FileError::EntryTooLarge(_)));
 }
 
 fn any_entry() -> impl Strategy<Value = BackupEntry> {

@@ -363,6 +363,7 @@ impl Writer {
 mod tests {
     use super::*;
     use ring::NodeId;
+    use std::assert_matches;
     use std::fs;
     use std::path::{Path, PathBuf};
     use storage::{DataDir, OsDisk};
@@ -430,7 +431,7 @@ mod tests {
 
         /// Checks that the threads run for as long as the event loop, and end without an error.
         fn finish(mut self) {
-            assert!(matches!(self.threads.failures.try_recv(), Err(mpsc::error::TryRecvError::Empty)));
+            assert_matches!(self.threads.failures.try_recv(), Err(mpsc::error::TryRecvError::Empty));
             drop(self.port);
             assert!(self.threads.failures.blocking_recv().is_none());
             fs::remove_dir_all(self.dir.parent().unwrap()).unwrap();

@@ -129,6 +129,7 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
 mod tests {
     use super::*;
     use ring::{NodeId, NodeRef, RingId};
+    use std::assert_matches;
     use std::net::SocketAddr;
 
     fn findings(s: &NodeStatus) -> Vec<String> {
@@ -174,7 +175,7 @@ mod tests {
     fn an_absent_member_stays_a_finding_after_its_replicas_are_replaced() {
         let mut s = status(1, 0, true);
         s.durability.absent.push(s.node);
-        assert!(matches!(&findings(&s)[..], [f] if f.contains(&format!("'kvnode remove {}'", s.node.id))));
+        assert_matches!(&findings(&s)[..], [f] if f.contains(&format!("'kvnode remove {}'", s.node.id)));
     }
 
     #[test]
@@ -192,7 +193,7 @@ mod tests {
         (s.ring, s.durability.partitions_volatile) = (Some(RingId(1)), 1);
         assert!(findings(&s).is_empty());
         s.durability.members_durable = 1;
-        assert!(matches!(&findings(&s)[..], [f] if f.starts_with("1 of 1 partitions")));
+        assert_matches!(&findings(&s)[..], [f] if f.starts_with("1 of 1 partitions"));
     }
 
     #[test]

@@ -3,6 +3,7 @@ use crate::testing::{TestLog, change, edit, key};
 use crate::{Change, CollectionEdit, Condition, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use std::assert_matches;
 
 const INTERVAL: Duration = Duration::from_mins(5);
 const ROUND_BYTES: usize = 64 << 10;
@@ -152,7 +153,7 @@ fn the_checkpoint_of_very_many_keys_is_small() {
     }
     for (bytes_max, expected_max) in [(ROUND_BYTES, 10_000), (1000, 1100)] {
         let commands = timers.checkpoints(at(2_000_000_000), &log.records, true, bytes_max);
-        assert!(matches!(&commands[..], [one] if one.wire_bytes() < expected_max));
+        assert_matches!(&commands[..], [one] if one.wire_bytes() < expected_max);
     }
 }
 

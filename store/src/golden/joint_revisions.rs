@@ -5,6 +5,7 @@ use crate::collection::{KeyRange, Op};
 use crate::testing::{TestLog, blob, conclude_once, key, part, put_op, ticket};
 use crate::transaction::access::Access;
 use crate::{IncomingSnapshot, Intent, StoreError, Value};
+use std::assert_matches;
 
 #[test]
 fn a_joint_revision_keeps_its_bytes_and_its_mark_survives_a_snapshot() {
@@ -34,9 +35,9 @@ fn a_joint_revision_keeps_its_bytes_and_its_mark_survives_a_snapshot() {
     assert_eq!(copy.collections().get(&key("c")).changes(0, false, usize::MAX).map(|all| all.len()), Ok(3));
     assert_eq!(copy.violation(), None);
     copy.raise_revision(log.index + 1, &key("c"), 0);
-    assert!(matches!(
+    assert_matches!(
         copy.collections().get(&key("c")).joint_revisions(&revisions),
         Err(StoreError::Compacted(_))
-    ));
+    );
     assert!(text == include_str!("joint-revisions.txt"), "these differ from their golden bytes:\n{text}");
 }

@@ -31,6 +31,7 @@ use scalaris::call::Page;
 use scalaris::envelope::{Calls, Error, Item, answer, batch_answer, body_of, calls_within};
 use scalaris::json::Json;
 use scalaris::token::{log_of_token, token_of_log};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use storage::codec;
@@ -263,7 +264,7 @@ fn messages(bytes: &[u8]) {
     frame.put_slice(bytes);
     match take(frame.freeze()) {
         Ok(taken) => assert_eq!(taken.messages.len() + taken.unknown, 1, "the frame holds one message"),
-        Err(e) => assert!(matches!(e, PeerWireError::TooLarge(_)), "{e}"),
+        Err(e) => assert_matches!(e, PeerWireError::TooLarge(_), "{e}"),
     }
 }
 

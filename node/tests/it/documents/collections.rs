@@ -5,6 +5,7 @@ use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests};
 use client::{Client, Edit, Error, Patch, Span, Value};
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +82,7 @@ async fn an_undo_revives_no_lock_and_no_key_of_an_ended_lease() {
     let keys: Vec<_> =
         c.list(Span::all()).await.unwrap().items.into_iter().map(|item| (item.key, item.lease)).collect();
     assert_eq!(keys, [("kept".to_owned(), kept.id()), ("plain".to_owned(), 0)]);
-    assert!(matches!(c.undo(revision).await, Err(Error::Conflict { .. })));
+    assert_matches!(c.undo(revision).await, Err(Error::Conflict { .. }));
     assert_eq!(c.undo(undone.revision).await.unwrap().deleted, 2);
 }
 

@@ -8,6 +8,7 @@ use client::{Client, Collection, Edit, Error, Range, Span, UndoOptions, Value};
 use harness::process::Node;
 use harness::ring::builder::past::History;
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -175,7 +176,7 @@ async fn a_range_brings_back_the_flags_of_consuls_keys() {
     send("PUT", "a?flags=3").await;
     let last = send("DELETE", "a").await;
     let without_middle = c.undo_ranges(&[first..=first, last..=last], "", UndoOptions::default()).await;
-    assert!(matches!(without_middle, Err(Error::Conflict { .. })), "{without_middle:?}");
+    assert_matches!(without_middle, Err(Error::Conflict { .. }));
     assert_eq!(
         c.undo_ranges(&[RangeInclusive::new(first, last)], "", UndoOptions::default())
             .await

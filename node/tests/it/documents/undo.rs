@@ -5,6 +5,7 @@ use crate::common::launch::{self, Requests, TIMEOUT};
 use client::{Client, Collection, Edit, Error, Span, UndoOptions, Value};
 use harness::process::Node;
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 
 async fn connect(node: &Node, name: &str) -> Collection {
     Client::builder([node.endpoint()]).deadline(TIMEOUT).connect().await.unwrap().collection(name)
@@ -37,7 +38,7 @@ async fn successive_writes_are_undone_from_the_last_to_the_first() {
         for number in 1..=3 {
             revisions.push(put_all(&c, keys, &Value::int(number)).await);
         }
-        assert!(matches!(c.undo(revisions[1]).await, Err(Error::Conflict { .. })));
+        assert_matches!(c.undo(revisions[1]).await, Err(Error::Conflict { .. }));
         for earlier in [Some(2), Some(1), None] {
             c.undo(revisions.pop().unwrap()).await.unwrap();
             assert_eq!(value(&c, "k/2").await, earlier.map(Value::int));
@@ -83,7 +84,7 @@ async fn a_consul_key_is_skipped_together_with_its_flags() {
 
     let creation = c.get("a").await.unwrap().unwrap().changed;
     put("a?flags=3");
-    assert!(matches!(c.undo(creation).await, Err(Error::Conflict { .. })), "only the flags differ");
+    assert_matches!(c.undo(creation).await, Err(Error::Conflict { .. }), "only the flags differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use client::{Condition, Edit, Ttl, Value};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use serde_json::{Value as Json, json};
+use std::assert_matches;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
@@ -164,7 +165,7 @@ async fn leases_are_left_alone_ttls_return_and_binary_keys_are_deleted() {
     );
     site.expect(import, 0, "overwrote 1");
     let restored = kv.keys(None).describe("expiring").await.unwrap().unwrap();
-    assert!(matches!(restored.ttl, Ttl::Remaining(left) if left > HOUR / 2), "{restored:?}");
+    assert_matches!(restored.ttl, Ttl::Remaining(left) if left > HOUR / 2, "{restored:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,7 +180,7 @@ async fn a_key_that_has_only_gained_a_ttl_becomes_permanent_again() {
         let import = format!("import @ring.backup --overwrite --delete --yes {}", flag(space));
         assert_eq!(counts(&site.json(&import, 0)), [0, 1, 0, 1, 0]);
         let restored = site.kv.keys(space).describe("doomed").await.unwrap().unwrap();
-        assert!(matches!(restored.ttl, Ttl::Never), "{restored:?}");
+        assert_matches!(restored.ttl, Ttl::Never, "{restored:?}");
         assert_eq!(counts(&site.json(&import, 0)), [0, 0, 0, 2, 0]);
     }
 }
@@ -199,7 +200,7 @@ async fn a_ttl_that_was_removed_extended_or_shortened_comes_back() {
     assert_eq!(counts(&site.json(import, 0)), [0, 3, 0, 1, 0]);
     for key in keys {
         let ttl = site.kv.keys(None).describe(key).await.unwrap().unwrap().ttl;
-        assert!(matches!(ttl, Ttl::Remaining(left) if HOUR / 2 < left && left <= HOUR), "{key}: {ttl:?}");
+        assert_matches!(ttl, Ttl::Remaining(left) if HOUR / 2 < left && left <= HOUR, "{key}");
     }
     assert_eq!(counts(&site.json(import, 0)), [0, 0, 0, 4, 0]);
 }

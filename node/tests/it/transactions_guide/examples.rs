@@ -38,7 +38,7 @@ pub(super) async fn total(kv: &Client) -> Result<i64, Error> {
 }
 
 pub(super) async fn deposit(kv: &Client, request: &str, account: &str, amount: i64) -> Result<(), Error> {
-    let (amount, day) = (Value::int(amount), Duration::from_secs(86_400));
+    let (amount, day) = (Value::int(amount), Duration::from_hours(24));
     let operations = [
         Operation::put_for(&format!("request/{request}"), &amount, Condition::Absent, day),
         Operation::add_on_number(account, &amount),

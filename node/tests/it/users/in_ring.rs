@@ -10,6 +10,7 @@ use harness::process::Node;
 use proto::etcd::etcdserverpb::PutRequest;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use serde_json::Value as Json;
+use std::assert_matches;
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -141,7 +142,7 @@ fn a_restarted_memory_only_ring_is_never_open() {
     let (node, mut refusals) = (nodes.spawn_node(0).unwrap(), 0);
     wait("it refuses clients that have no token", || {
         let status = node.http_get("/v1/kv/k").map(|response| response.status);
-        assert!(matches!(status, None | Some(403 | 500 | 503)), "{status:?}");
+        assert_matches!(status, None | Some(403 | 500 | 503));
         refusals += usize::from(status == Some(403));
         refusals == 3
     });
@@ -365,10 +366,7 @@ fn status_names_a_certificate_that_expires_and_a_service_that_fails() {
     let page = node.http("GET", "/metrics", &[], "").body;
     let counted: Vec<_> =
         page.lines().filter(|line| line.starts_with("kvnode_findings{") && line.contains("} 1")).collect();
-    assert!(
-        matches!(counted[..], [line] if line.contains(r#"kind="certificate_expiring",severity="warning""#)),
-        "{counted:?}"
-    );
+    assert_matches!(counted[..], [line] if line.contains(r#"kind="certificate_expiring",severity="warning""#));
 }
 
 /// The CPU time of a node in clock ticks.

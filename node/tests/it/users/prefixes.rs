@@ -9,11 +9,12 @@ use harness::address::addresses;
 use harness::process::Node;
 use harness::release;
 use harness::ring::builder::Builder;
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 fn may_write(folder: &Folder, node: &Node, token: &str, collection: &str) -> bool {
     let ran = folder.run_as(token, node, &format!("put k v --collection {collection}"));
-    assert!(matches!(ran.code, Some(0 | 7)), "{ran:?}");
+    assert_matches!(ran.code, Some(0 | 7), "{ran:?}");
     ran.code == Some(0)
 }
 

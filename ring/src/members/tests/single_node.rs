@@ -300,7 +300,7 @@ proptest! {
 /// Nodes learn of a death, and so expire it, at different times. Gossip must not revive an expired entry.
 #[test]
 fn dead_entries_expire_from_all_tables() {
-    let (c, min) = (DetectorConfig::default(), |m: u64| Time(0) + Duration::from_secs(60 * m));
+    let (c, min) = (DetectorConfig::default(), |m: u64| Time(0) + Duration::from_mins(m));
     let mut tables: Vec<MemberTable> = (0..3)
         .map(|i| {
             let mut t = MemberTable::new();

@@ -9,6 +9,7 @@ use crate::test_bucket::{Fate, Objects, TestBucket};
 use crate::{manual, origin};
 use age::secrecy::ExposeSecret;
 use core::cell::{Cell, RefCell};
+use std::assert_matches;
 use std::io::Write;
 
 const HOUR_S: u64 = 3600;
@@ -30,7 +31,7 @@ fn save_chain(ring: &TestRing, storage: &dyn Storage, deltas: u8) -> Vec<String>
     let base = ring.save_base(storage);
     assert_eq!(base.untidy, None);
     let delta = |key| {
-        assert!(matches!(ring.put_and_save(storage, key), Turn::Saved));
+        assert_matches!(ring.put_and_save(storage, key), Turn::Saved);
         ring.recorded().unwrap().file()
     };
     [base.saved.name.to_string()].into_iter().chain((0..deltas).map(delta)).collect()
@@ -103,7 +104,7 @@ fn a_delta_takes_four_requests_and_an_idle_ring_writes_nothing() {
     ring.put_and_save(bucket, 7);
     assert_eq!(requests.take(), ["put", "get", "put", "get"]);
     ring.take_over();
-    assert!(matches!(ring.save_delta(bucket), Turn::Idle));
+    assert_matches!(ring.save_delta(bucket), Turn::Idle);
     assert_eq!(ring.with_job(bucket, |job| job.find_damage(ring.recorded().unwrap())), Ok(None));
     assert!(requests.take().iter().all(|method| ["list", "get"].contains(&method.as_str())));
 }
@@ -192,11 +193,11 @@ fn the_first_delta_into_an_emptied_destination_ends_the_chain() {
         let (objects, ring) = (Objects::default(), TestRing::new());
         let bucket = &TestBucket::reliable(&objects);
         save_chain(&ring, bucket, deltas);
-        assert!(matches!(ring.save_delta(bucket), Turn::Idle));
+        assert_matches!(ring.save_delta(bucket), Turn::Idle);
         objects.current.borrow_mut().clear();
         ring.put([9]);
         ring.turn(bucket, &Cell::new(false)).unwrap_err();
-        assert!(matches!(ring.save_delta(bucket), Turn::NeedsBase(Some(_))));
+        assert_matches!(ring.save_delta(bucket), Turn::NeedsBase(Some(_)));
     }
 }
 
@@ -412,7 +413,7 @@ fn the_old_chain_goes_on_while_a_base_is_written() {
     ring.save_base(&TestBucket { objects: &objects, fate: &fate });
     let kinds = || Vec::from_iter(points(bucket, None, Reach::Point).all().iter().map(|p| is_delta(&p.name)));
     assert_eq!((kinds(), ring.restore_at(bucket, None)), (vec![false, true, false, true], Ok(ring.state())));
-    assert!(matches!(ring.save_delta(bucket), Turn::Saved));
+    assert_matches!(ring.save_delta(bucket), Turn::Saved);
     assert_eq!((ring.recorded().unwrap().sequence(), ring.restore_at(bucket, None)), (2, Ok(ring.state())));
 }
 
@@ -444,7 +445,7 @@ fn a_chain_that_goes_on_past_many_ordinary_backups_is_kept_and_has_the_newest_po
         ring.wait(HOUR_S);
         ring.put([key]);
         ring.attempt(bucket, Occasion::Schedule, false, &Cell::new(false)).unwrap();
-        assert!(matches!(ring.put_and_save(bucket, 100 + key), Turn::Saved));
+        assert_matches!(ring.put_and_save(bucket, 100 + key), Turn::Saved);
         assert_eq!(ring.restore_at(bucket, None), Ok(ring.state()), "after {key} hours");
     }
     assert_eq!(ring.recorded().unwrap().sequence(), 1);
@@ -486,7 +487,7 @@ fn the_late_delta_of_a_superseded_node_is_a_dead_end() {
         let found = points(bucket, None, Reach::Point).all().len();
         assert_eq!((found, ring.restore_at(bucket, None)), (count, Ok(ring.state())));
         ring.take_over();
-        assert!(matches!(ring.put_and_save(bucket, 4), Turn::Saved));
+        assert_matches!(ring.put_and_save(bucket, 4), Turn::Saved);
     }
 }
 
@@ -536,7 +537,7 @@ fn two_copies_of_a_ring_keep_their_own_branches_until_one_takes_over() {
         let reopened = copy.with_job(bucket, |job| job.open(old, &|| Ok(()))).unwrap();
         assert!(!matches!(reopened, Opened::Whole { fork: Some(_), .. }));
         assert_eq!(copy.restore_at(bucket, None), Ok(copy.state()));
-        assert!(matches!(copy.put_and_save(bucket, 32), Turn::Saved));
+        assert_matches!(copy.put_and_save(bucket, 32), Turn::Saved);
         assert_eq!(copy.restore_at(bucket, None), Ok(copy.state()));
     }
 }
@@ -563,7 +564,7 @@ fn an_idle_original_notices_the_first_delta_of_its_copy() {
     copy.take_over();
     copy.put_and_save(bucket, 2);
     original.tip.take();
-    assert!(matches!(original.save_delta(bucket), Turn::Forked(_)));
+    assert_matches!(original.save_delta(bucket), Turn::Forked(_));
     assert_eq!(original.restore_at(bucket, None).unwrap_err().code, errors::BACKUP_AMBIGUOUS);
     assert!(points(bucket, None, Reach::Ranges).chains()[0].forked_from_s.is_some());
 }
@@ -576,7 +577,7 @@ fn a_chain_goes_on_with_a_new_key_but_not_back_to_a_retired_one() {
     assert!(!ring.tip.borrow().as_ref().unwrap().is_base_due(&ring.keys));
     let ring = with_keys(ring, &[&second, &first]);
     for key in [1, 2] {
-        assert!(matches!(ring.put_and_save(bucket, key), Turn::Saved));
+        assert_matches!(ring.put_and_save(bucket, key), Turn::Saved);
         assert!(ring.tip.take().unwrap().is_base_due(&ring.keys));
     }
     assert_eq!(ring.restore_at(bucket, None), Ok(ring.state()));

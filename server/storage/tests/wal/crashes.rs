@@ -3,6 +3,7 @@
 use crate::samples::{BATCHES, NODE, log_record};
 use crate::support::{CRASHES, Node, SEGMENT_BYTES, crash, disk_with, open, replay, segment, stored};
 use messages::storage::WriteBatch;
+use std::assert_matches;
 use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{Error, Location};
 
@@ -81,7 +82,7 @@ fn a_torn_tail_stays_cut_after_a_failed_sync_at_start() {
         }
         torn_tails += u32::from(replayed.report().torn_tail.is_some());
         disk.fail_sync_after(0);
-        assert!(matches!(replayed.into_wal(8192), Err(Error::Io { operation: "sync", .. })));
+        assert_matches!(replayed.into_wal(8192), Err(Error::Io { operation: "sync", .. }));
         let mut wal = replay(&open(&disk).unwrap()).unwrap().1.into_wal(8192).unwrap();
         wal.append(&BATCHES[0]).unwrap();
         disk.power_cut(Loss::All);
@@ -115,11 +116,11 @@ fn a_failed_sync_is_never_retried() {
     let mut node = Node::new(0);
     let mut wal = node.start().unwrap();
     node.disk.fail_sync_after(0);
-    assert!(matches!(wal.append(&BATCHES[0]), Err(Error::Io { operation: "sync", .. })));
+    assert_matches!(wal.append(&BATCHES[0]), Err(Error::Io { operation: "sync", .. }));
     let operations = node.disk.operations();
-    assert!(matches!(wal.sync(), Err(Error::Poisoned)));
-    assert!(matches!(wal.append(&BATCHES[0]), Err(Error::Poisoned)));
-    assert!(matches!(wal.maintenance().run(), Err(Error::Poisoned)));
+    assert_matches!(wal.sync(), Err(Error::Poisoned));
+    assert_matches!(wal.append(&BATCHES[0]), Err(Error::Poisoned));
+    assert_matches!(wal.maintenance().run(), Err(Error::Poisoned));
     assert_eq!(node.disk.operations(), operations);
 }
 

@@ -4,6 +4,7 @@ use crate::samples::{BATCHES, chunk_record, log_record};
 use crate::support::{Node, PATH, SEGMENT_BYTES, disk_with, image, open, replay, scan, segment, stored};
 use messages::storage::{WalRecord, WriteBatch};
 use ring::{NodeId, PartitionId};
+use std::assert_matches;
 use std::path::Path;
 use storage::memory_disk::MemoryDisk;
 use storage::{Damage, DamageKind, Error, Location};
@@ -224,7 +225,7 @@ fn a_newer_format_is_neither_damage_nor_modified() {
         dir.install(NodeId(1), [], SEGMENT_BYTES).map(drop),
     ];
     for result in results {
-        assert!(matches!(result, Err(Error::Newer { version: 2, .. })), "{result:?}");
+        assert_matches!(result, Err(Error::Newer { version: 2, .. }));
     }
     assert_eq!(disk.operations(), operations);
 }

@@ -3,6 +3,7 @@
 use crate::samples::{BATCHES, NODE};
 use crate::support::{CRASHES, PATH, SEGMENT_BYTES, crash, disk_with, image, open, replay, segment, stored};
 use ring::NodeId;
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::memory_disk::{Loss, MemoryDisk};
@@ -90,7 +91,7 @@ fn an_installation_that_does_not_fit_changes_nothing_and_can_be_repeated() {
     let before = image(&disk);
     disk.set_capacity(Some(disk.used_bytes() + 4000));
     let dir = open(&disk).unwrap();
-    assert!(matches!(dir.install(NODE, BATCHES.clone(), SEGMENT_BYTES), Err(Error::Full { .. })));
+    assert_matches!(dir.install(NODE, BATCHES.clone(), SEGMENT_BYTES), Err(Error::Full { .. }));
     assert_eq!(image(&disk), before);
     disk.set_capacity(None);
     dir.install(NODE, BATCHES.clone(), SEGMENT_BYTES).unwrap();
@@ -105,8 +106,8 @@ fn each_damaged_log_is_set_aside_in_a_folder_of_its_own() {
         assert_eq!(dir.set_aside().unwrap(), None);
         dir.create(NODE, SEGMENT_BYTES).unwrap();
         disk.delete(&Path::new(PATH).join("identity"));
-        assert!(matches!(dir.create(NODE, SEGMENT_BYTES), Err(Error::Damaged(_))));
-        assert!(matches!(dir.reset(), Err(Error::Damaged(_))));
+        assert_matches!(dir.create(NODE, SEGMENT_BYTES), Err(Error::Damaged(_)));
+        assert_matches!(dir.reset(), Err(Error::Damaged(_)));
         assert_eq!(dir.set_aside().unwrap(), Some(Path::new(PATH).join(name)));
     }
     assert_eq!(disk.files().len(), 2);
@@ -137,7 +138,7 @@ fn a_safeguard_outlasts_a_power_cut_and_every_replacement_of_the_log() {
 #[test]
 fn a_log_is_never_created_over_another() {
     let disk = disk_with(&BATCHES[..1], SEGMENT_BYTES);
-    assert!(matches!(open(&disk).unwrap().create(NodeId(2), SEGMENT_BYTES), Err(Error::Io { .. })));
+    assert_matches!(open(&disk).unwrap().create(NodeId(2), SEGMENT_BYTES), Err(Error::Io { .. }));
     assert_eq!(stored(&disk).unwrap(), BATCHES[..1]);
 }
 
@@ -145,14 +146,14 @@ fn a_log_is_never_created_over_another() {
 fn a_read_only_disk_can_be_checked_but_not_opened_for_writing() {
     let disk = disk_with(&BATCHES[..1], SEGMENT_BYTES);
     disk.set_read_only(true);
-    assert!(matches!(open(&disk), Err(Error::ReadOnly { .. })));
-    assert!(matches!(DataDir::open(Arc::new(disk.clone()), Path::new("/new")), Err(Error::ReadOnly { .. })));
+    assert_matches!(open(&disk), Err(Error::ReadOnly { .. }));
+    assert_matches!(DataDir::open(Arc::new(disk.clone()), Path::new("/new")), Err(Error::ReadOnly { .. }));
     let dir = DataDir::open_read_only(Arc::new(disk.clone()), Path::new(PATH)).unwrap();
     disk.set_read_only(false);
     let (batches, replayed) = replay(&dir).unwrap();
     assert_eq!(batches, BATCHES[..1]);
-    assert!(matches!(replayed.into_wal(SEGMENT_BYTES), Err(Error::ReadOnly { .. })));
-    assert!(matches!(dir.set_aside(), Err(Error::ReadOnly { .. })));
+    assert_matches!(replayed.into_wal(SEGMENT_BYTES), Err(Error::ReadOnly { .. }));
+    assert_matches!(dir.set_aside(), Err(Error::ReadOnly { .. }));
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn a_check_does_not_finish_an_interrupted_move() {
     open(&disk).unwrap().set_aside().unwrap_err();
     disk.kill();
     let result = DataDir::open_read_only(Arc::new(disk), Path::new(PATH));
-    assert!(matches!(result, Err(Error::Interrupted { .. })), "{result:?}");
+    assert_matches!(result, Err(Error::Interrupted { .. }));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::samples::BATCHES;
 use crate::support::{CRASHES, Node, SEGMENT_BYTES, crash, disk_with, open, replay, stored};
+use std::assert_matches;
 use storage::memory_disk::Loss;
 use storage::{Error, Wal};
 
@@ -18,9 +19,9 @@ fn a_full_disk_refuses_a_batch_until_there_is_space() {
         }
         node.disk.set_capacity(Some(node.disk.used_bytes() + 100));
         assert_eq!(wal.free_bytes().unwrap(), 100);
-        assert!(matches!(wal.append(&BATCHES[2]), Err(Error::Full { .. })));
+        assert_matches!(wal.append(&BATCHES[2]), Err(Error::Full { .. }));
         node.disk.set_capacity(Some(node.disk.used_bytes()));
-        assert!(matches!(wal.maintenance().run(), Err(Error::Full { .. })));
+        assert_matches!(wal.maintenance().run(), Err(Error::Full { .. }));
 
         let mut restarted = Node::new(0);
         restarted.disk = node.disk.fork();
@@ -74,7 +75,7 @@ fn a_lack_of_space_at_any_operation_loses_nothing_acknowledged() {
                     Err(error) => {
                         let Error::Io { operation: "sync", path, .. } = &error else { panic!("{error}") };
                         assert!(error.is_out_of_space() && path.extension().unwrap() == "wal", "{error}");
-                        assert!(matches!(wal.sync(), Err(Error::Poisoned)));
+                        assert_matches!(wal.sync(), Err(Error::Poisoned));
                         failed_syncs += 1;
                     }
                 }
@@ -98,7 +99,7 @@ fn a_full_copy_on_write_disk_takes_writes_in_the_space_of_the_spare_segment_and_
 
     // Another program takes that space too.
     node.disk.set_capacity(Some(node.disk.used_bytes()));
-    assert!(matches!(wal.append(&BATCHES[1]), Err(Error::Full { .. })));
+    assert_matches!(wal.append(&BATCHES[1]), Err(Error::Full { .. }));
     node.disk.set_capacity(None);
     wal.append(&BATCHES[1]).unwrap();
     node.acknowledged = 2;
@@ -112,7 +113,7 @@ fn a_start_on_a_full_copy_on_write_disk_can_wait_for_space() {
     disk.make_copy_on_write();
     disk.set_capacity(Some(disk.used_bytes()));
     let (_, mut replayed) = replay(&open(&disk).unwrap()).unwrap();
-    assert!(matches!(replayed.repair(), Err(Error::Full { .. })));
+    assert_matches!(replayed.repair(), Err(Error::Full { .. }));
     disk.set_capacity(None);
     replayed.into_wal(SEGMENT_BYTES).unwrap().append(&BATCHES[2]).unwrap();
     disk.power_cut(Loss::All);
@@ -124,7 +125,7 @@ fn a_quota_counts_as_a_full_disk_while_the_active_segment_still_has_space() {
     let mut node = Node::new(0);
     let mut wal = node.start().unwrap();
     node.disk.set_quota(Some(node.disk.used_bytes()));
-    assert!(matches!(wal.maintenance().run(), Err(Error::Full { .. })));
+    assert_matches!(wal.maintenance().run(), Err(Error::Full { .. }));
     assert_eq!(wal.free_bytes().unwrap(), 0);
     wal.append(&BATCHES[0]).unwrap();
     node.disk.set_quota(None);

@@ -3,6 +3,7 @@
 use crate::samples::{BATCHES, NODE, log_record};
 use crate::support::{SEGMENT_BYTES, replay};
 use messages::storage::WriteBatch;
+use std::assert_matches;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
@@ -65,11 +66,11 @@ fn only_the_owner_can_access_the_directory_and_its_files() {
 fn the_lock_is_held_until_the_last_user_is_dropped() {
     let scratch = Scratch::new("lock");
     let maintenance = open(&scratch.0).unwrap().create(NODE, SEGMENT_BYTES).unwrap().maintenance();
-    assert!(matches!(open(&scratch.0), Err(Error::Locked { .. })));
-    assert!(matches!(
+    assert_matches!(open(&scratch.0), Err(Error::Locked { .. }));
+    assert_matches!(
         DataDir::open_read_only(Arc::new(OsDisk::default()), &scratch.0),
         Err(Error::Locked { .. })
-    ));
+    );
     drop(maintenance);
     assert_eq!(open(&scratch.0).unwrap().node_id().unwrap(), Some(NODE));
 }
@@ -83,8 +84,8 @@ fn the_lock_on_the_file_and_the_one_on_the_directory_each_exclude_in_both_direct
     for path in [scratch.0.join("lock"), scratch.0.clone()] {
         let other = File::open(path).unwrap();
         other.try_lock().unwrap();
-        assert!(matches!(open(&scratch.0), Err(Error::Locked { .. })));
-        assert!(matches!(check(), Err(Error::Locked { .. })));
+        assert_matches!(open(&scratch.0), Err(Error::Locked { .. }));
+        assert_matches!(check(), Err(Error::Locked { .. }));
         other.unlock().unwrap();
         let dir = open(&scratch.0).unwrap();
         dir.install(NODE, BATCHES[..1].to_vec(), SEGMENT_BYTES).unwrap();
@@ -98,7 +99,7 @@ fn the_lock_on_the_file_and_the_one_on_the_directory_each_exclude_in_both_direct
 fn a_link_in_place_of_the_lock_file_is_not_followed() {
     let scratch = Scratch::new("linked-lock");
     symlink("target", scratch.0.join("lock")).unwrap();
-    assert!(matches!(open(&scratch.0), Err(Error::Io { operation: "lock", .. })));
+    assert_matches!(open(&scratch.0), Err(Error::Io { operation: "lock", .. }));
     assert!(!scratch.0.join("target").exists());
 }
 
@@ -134,7 +135,7 @@ fn a_mount_point_is_empty_but_a_directory_with_other_files_is_foreign() {
     fs::create_dir(scratch.0.join("lost+found")).unwrap();
     fs::create_dir(scratch.0.join(".snapshot")).unwrap();
     fs::write(scratch.0.join("notes.txt"), "text").unwrap();
-    assert!(matches!(open(&scratch.0), Err(Error::Foreign { entry, .. }) if entry == "notes.txt"));
+    assert_matches!(open(&scratch.0), Err(Error::Foreign { entry, .. }) if entry == "notes.txt");
     assert_eq!(fs::read_dir(&scratch.0).unwrap().count(), 3);
     fs::remove_file(scratch.0.join("notes.txt")).unwrap();
     for _ in 0..2 {
@@ -151,17 +152,14 @@ fn a_mount_point_is_empty_but_a_directory_with_other_files_is_foreign() {
 fn a_file_named_identity_of_another_program_is_foreign() {
     let scratch = Scratch::new("identity");
     fs::write(scratch.0.join("identity"), "a key or a certificate of another program").unwrap();
-    assert!(matches!(open(&scratch.0), Err(Error::Foreign { entry, .. }) if entry == "identity"));
+    assert_matches!(open(&scratch.0), Err(Error::Foreign { entry, .. }) if entry == "identity");
 }
 
 #[test]
 fn a_check_creates_no_directory() {
     let scratch = Scratch::new("missing");
     let path = scratch.0.join("data");
-    assert!(matches!(
-        DataDir::open_read_only(Arc::new(OsDisk::default()), &path),
-        Err(Error::NotFound { .. })
-    ));
+    assert_matches!(DataDir::open_read_only(Arc::new(OsDisk::default()), &path), Err(Error::NotFound { .. }));
     assert!(!path.exists());
 }
 
@@ -173,7 +171,7 @@ fn a_directory_without_write_permission_is_refused_unless_the_user_is_root() {
     if rustix::process::getuid().is_root() {
         result.unwrap().create(NODE, SEGMENT_BYTES).unwrap();
     } else {
-        assert!(matches!(result, Err(Error::ReadOnly { .. })), "{result:?}");
+        assert_matches!(result, Err(Error::ReadOnly { .. }));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::samples::{BATCHES, NODE};
 use messages::storage::WriteBatch;
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::memory_disk::{Loss, MemoryDisk};
@@ -117,7 +118,7 @@ impl Node {
             }
             Ok(())
         });
-        assert!(matches!(result, Ok(()) | Err(Error::Io { .. })), "{result:?}");
+        assert_matches!(result, Ok(()) | Err(Error::Io { .. }));
         result.is_ok()
     }
 

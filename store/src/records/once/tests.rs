@@ -8,6 +8,7 @@ use crate::transaction::once::{CollectionDenial, CollectionPart, Guard, ONCE_IDS
 use crate::{
     Action, Change, CollectionEdit, Command, CommandResult, LeaseId, ObservedState, StoreError, Value,
 };
+use std::assert_matches;
 
 const DENIED: CommandResult = CommandResult::Conflict(Vec::new());
 const FORGET: Command = Command::ForgetCommits { up_to: u64::MAX };
@@ -165,10 +166,10 @@ fn both_halves_commit_in_one_entry_or_neither_does() {
         assert_eq!(log.execute(add(ticket, Some(write()))), DENIED, "a denial lasts");
     }
     use CollectionDenial::{Changed, ConditionFailed, GuardLost, Refused};
-    assert!(matches!(
+    assert_matches!(
         reasons[..],
         [GuardLost(_), GuardLost(_), Changed(_), ConditionFailed(_), Refused(StoreError::LeaseNotFound)]
-    ));
+    );
     let refused = Access::Update(Change::TestAndSet { old: Value::int(5), new: Value::int(6) });
     log.execute(conclude_once(ticket(&log, 8), "n", refused, Some(write())));
     assert_eq!((number(&log), log.records.collections().get(&key("c")).revision()), (None, token));

@@ -10,6 +10,7 @@ use crate::test_bucket::{Fate, Objects, TestBucket};
 use core::cell::{Cell, RefCell};
 use proptest::prelude::*;
 use proptest::sample::Index;
+use std::assert_matches;
 
 #[derive(Clone, Copy, Debug)]
 enum Harm {
@@ -182,7 +183,7 @@ impl World {
         if self.ring.recorded().is_none_or(|id| find_damage(id).is_some()) {
             self.ring.save_base(bucket);
         }
-        assert!(matches!(self.ring.put_and_save(bucket, 0), Turn::Saved), "earlier faults prevent a delta");
+        assert_matches!(self.ring.put_and_save(bucket, 0), Turn::Saved, "earlier faults prevent a delta");
         assert_eq!(self.ring.restore_at(bucket, None), Ok(self.ring.state()));
     }
 }

@@ -12,6 +12,7 @@ use crate::transaction::access::Access;
 use crate::{Action, Change, CollectionEdit, Command, CommandResult, Condition, Intent, Key, LeaseId, TxId};
 use proptest::prelude::*;
 use ring::PartitionId;
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PIN: PinId = PinId { backup: 1, round: 0 };
@@ -213,7 +214,7 @@ fn a_commit_below_the_version_of_the_last_cut_is_in_the_next_delta() {
     log.execute(put("other", blob(1)));
     let (changes, _) =
         delta_of(&mut log, 1000, |log| drop(log.apply(&Command::FinishTx { tx: tx(1), commits: true })));
-    assert!(matches!(&changes[0], BackupChange::Put(BackupEntry::Key { version: 2, .. })), "{changes:?}");
+    assert_matches!(&changes[0], BackupChange::Put(BackupEntry::Key { version: 2, .. }), "{changes:?}");
 }
 
 fn filled(count: i64) -> TestLog {

@@ -5,6 +5,7 @@ use ring::Time;
 use sim::client_history::{ClientAction, ClientOutcome, History};
 use sim::linearizability::{self, LinearizabilityVerdict};
 use sim::order;
+use std::assert_matches;
 use store::{Change, ChangeOutcome as Effect, ChangeRefusal, Condition, Data, Key, Record, Value};
 
 /// One operation of a fixed history: invocation, completion (0 for never), action, outcome.
@@ -68,7 +69,7 @@ fn rejected(lines: &[Line]) {
     let h = history(lines);
     let ops: Vec<_> = h.iter().map(|o| o.1.clone()).collect();
     let verdict = linearizability::check(&ops);
-    assert!(matches!(verdict, LinearizabilityVerdict::NotLinearizable(_)), "{verdict:?}");
+    assert_matches!(verdict, LinearizabilityVerdict::NotLinearizable(_));
     assert!(order::check(&h).is_err());
 }
 

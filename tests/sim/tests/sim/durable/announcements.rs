@@ -32,7 +32,7 @@ fn read_while_only_a_follower_knows_the_decision<M: Machine>(h: Hosts<M>) {
     h.advance_ms(50);
     h.reconnect(muted);
     for id in reads {
-        assert!(matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. })), "a stale read");
+        assert_matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. }), "a stale read");
     }
 }
 

@@ -256,7 +256,7 @@ fn a_backup_that_nobody_reads_ends_before_its_memory_refuses_a_write() {
             let change =
                 Change::Put { value: Value::bytes(&vec![byte; 32_000]), condition: Condition::Always };
             let reply = h.call(1, Request::Change { key: Key::new(&[b'k', number]), change });
-            assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+            assert_matches!(reply, Reply::Changed { .. });
         }
     };
     overwrite(&mut h, 110, 1);
@@ -319,10 +319,10 @@ fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cu
     h.advance_ms(8000);
     assert!(!h.has(1, "expired"));
     let left_ms = read(&mut h, first);
-    assert!(matches!(left_ms, [49_000..=50_100, 0, 49_000..=50_000]), "{left_ms:?}");
+    assert_matches!(left_ms, [49_000..=50_100, 0, 49_000..=50_000]);
 
     delete(&mut h, "running");
     h.advance_ms(40_000);
     let left_ms = read(&mut h, second);
-    assert!(matches!(left_ms, [9000..=10_100, 0, 9000..=10_100]), "{left_ms:?}");
+    assert_matches!(left_ms, [9000..=10_100, 0, 9000..=10_100]);
 }

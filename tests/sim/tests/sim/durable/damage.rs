@@ -190,7 +190,7 @@ fn a_damaged_last_vote_is_not_cut_off_as_a_torn_write() {
     let (path, bit) = find_bits(&mut h, b, "acknowledged").pop().expect("the vote is on disk");
     h.volume(b).tamper().flip_bit(&path, bit);
 
-    assert!(matches!(h.start_from(b, b, &[]), Err(Exit::Damaged(_))));
+    assert_matches!(h.start_from(b, b, &[]), Err(Exit::Damaged(_)));
     h.restart(&[c]);
     assert_matches!(h.call(c, get("acknowledged")), Reply::Failed(_));
     h.restart(&[a]);
@@ -248,7 +248,7 @@ fn an_old_copy_is_recognised_although_its_boot_count_has_caught_up() {
             h.advance_ms(30);
         }
         h.restart(&[b, c]);
-        assert!(matches!(h.call(c, get("acknowledged")), Reply::Failed(_)), "after {restarts} restarts");
+        assert_matches!(h.call(c, get("acknowledged")), Reply::Failed(_), "after {restarts} restarts");
         assert_eq!(h.exit(b), Some(Exit::Outdated));
         assert_eq!(h.start_from(b, b, &[]), Err(Exit::Outdated));
         h.restart(&[a]);

@@ -113,7 +113,7 @@ fn sent(h: &mut Hosts, kind: &str) -> u64 {
 
 fn change(h: &mut Hosts, key: &str, change: Change) {
     let reply = h.call(1, Request::Change { key: Key::new(key.as_bytes()), change });
-    assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+    assert_matches!(reply, Reply::Changed { .. });
 }
 
 fn delete(h: &mut Hosts, key: &str) {

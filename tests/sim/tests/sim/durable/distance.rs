@@ -12,6 +12,7 @@ use ring::members::Handicap;
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::network::NetworkConditions;
 use sim::topology::Topology;
+use std::assert_matches;
 use store::{Change, Condition, Key, Value};
 
 /// Half of the longest round trip that the defaults support.
@@ -50,7 +51,7 @@ fn serve(h: &mut Hosts, host: u16) -> Duration {
             keys.map(|key| if is_read { h.submit(host, get(&key)) } else { h.put(host, &key) }).collect();
         for id in pending {
             let reply = h.reply(id);
-            assert!(matches!(reply, Some(Reply::Value { .. } | Reply::Changed { .. })), "{reply:?}");
+            assert_matches!(reply, Some(Reply::Value { .. } | Reply::Changed { .. }));
         }
         h.cluster.now().since(began)
     });
@@ -95,10 +96,7 @@ fn a_distant_transaction_is_not_aborted_by_the_writes_that_wait_for_it() {
     let writes: Vec<_> = keys.iter().map(|key| h.put(1, key)).collect();
     let began = h.cluster.now();
     let reply = h.reply(id);
-    assert!(
-        matches!(&reply, Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_))),
-        "{reply:?}"
-    );
+    assert_matches!(&reply, Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_)));
     assert!(h.cluster.now().since(began) < ONE_WAY * 8, "it needed a second attempt");
     assert!(writes.into_iter().all(|id| matches!(h.reply(id), Some(Reply::Changed { .. }))));
 }
@@ -254,7 +252,7 @@ fn slowest_writes_ms(h: &mut Hosts, for_ms: u16) -> [u16; 2] {
         now_ms += 1;
         pending.retain(|(began_ms, id)| {
             let Some(reply) = h.take(*id) else { return true };
-            assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+            assert_matches!(reply, Some(Reply::Changed { .. }));
             let slowest_ms = &mut slowest_ms[usize::from(began_ms % 2)];
             *slowest_ms = (now_ms - began_ms).max(*slowest_ms);
             false

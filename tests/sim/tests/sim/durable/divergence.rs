@@ -9,6 +9,7 @@ use ring::PartitionId;
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
 use sim::rng::{RngStream, SimRng};
+use std::assert_matches;
 use store::backup::BackupEntry;
 use store::{Change, Condition, Key, Value};
 
@@ -122,7 +123,7 @@ fn a_replica_is_repaired_even_if_its_items_cannot_be_listed() {
         .network()
         .mute_matching(|m| matches!(m, Message::Verify(m) if matches!(**m, VerifyMessage::Listed { .. })));
     assert_eq!(verify(&mut h, 1).states, [Some(ComparisonState::Equal)]);
-    assert!(matches!(&reports(&mut h, 1)[..], [report] if !report.is_complete && report.has_discarded()));
+    assert_matches!(&reports(&mut h, 1)[..], [report] if !report.is_complete && report.has_discarded());
 }
 
 #[test]

@@ -10,6 +10,7 @@ use dht::partition::Partition;
 use messages::history::{HistoryAnswer, HistoryRead, KeyEvents, KeyEventsQuery, RuleUsage, SearchEnd};
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, durable_config};
+use std::assert_matches;
 use store::collection::{Op, Put, Txn};
 use store::history::{Loss, Queue, Rule, Rules, Scope};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
@@ -178,7 +179,7 @@ fn ring_with_held_collections(config: Config, retention_ms: u64, bytes_max: u64)
 
 fn edit(h: &mut Hosts, name: &str, edit: CollectionEdit) {
     let reply = h.call(1, Request::Edit { collection: Key::new(name.as_bytes()), edit });
-    assert!(matches!(reply, Reply::Edited(_)), "{reply:?}");
+    assert_matches!(reply, Reply::Edited(_));
 }
 
 /// Overwrites a key of a collection, and returns the revision.
@@ -303,7 +304,7 @@ fn a_history_never_makes_a_node_full() {
         let burst: Vec<_> = (0..16).map(|_| h.submit(1, put("h/0", 16_000))).collect();
         for id in burst {
             let reply = h.reply(id);
-            assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+            assert_matches!(reply, Some(Reply::Changed { .. }));
         }
         h.advance_ms(20);
         assert_within_memory(&h);
@@ -323,7 +324,7 @@ fn small_changes_of_a_large_value_cost_history_and_no_write() {
     for round in 0..100 {
         let change = Change::SetTtl { ttl_ms: Some(HOUR_MS), condition: Condition::Always };
         let reply = h.call(1, Request::Change { key: Key::new(b"h/large"), change });
-        assert!(matches!(reply, Reply::Changed { .. }), "{round}: {reply:?}");
+        assert_matches!(reply, Reply::Changed { .. }, "{round}");
         assert_within_memory(&h);
     }
 }
@@ -346,7 +347,7 @@ fn a_burst_of_such_changes_waits_for_trims_although_none_is_applied_yet() {
                 None => h.step(),
             }
         };
-        assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. }));
     }
 }
 
@@ -363,7 +364,7 @@ fn checkpoints_outpace_small_changes_of_a_large_value_so_the_disk_does_not_fill(
         let burst: Vec<_> = (0..8).map(|_| h.submit(1, request.clone())).collect();
         for id in burst {
             let reply = h.reply(id);
-            assert!(matches!(reply, Some(Reply::Changed { .. })), "{round}: {reply:?}");
+            assert_matches!(reply, Some(Reply::Changed { .. }), "{round}");
         }
         let used = ALL.map(|host| h.volume(host).disk().used_bytes());
         assert!(used.iter().all(|bytes| *bytes < 12 * LIMIT), "round {round}: {used:?} bytes on disk");

@@ -11,6 +11,7 @@ use sim::hosts::{self, Hosts, durable_config};
 use sim::network::address;
 use sim::release::Release;
 use sim::volume::{DATA_DIR, DiskSettings, Exit};
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use storage::DataDir;
@@ -72,7 +73,7 @@ fn serves(h: &Hosts, hosts: &[u16]) -> bool {
 /// What the server of a node asks for once it has converted the users' grants.
 fn raise_to_oldest(h: &mut Hosts, host: u16) {
     let reply = h.call(host, Request::FinishUpgrade { level: Level::OLDEST, is_dry_run: false });
-    assert!(matches!(&reply, Reply::Upgrade(report) if report.level == Level::OLDEST), "{reply:?}");
+    assert_matches!(&reply, Reply::Upgrade(report) if report.level == Level::OLDEST);
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn the_survivor_of_a_lost_majority_can_remove_it_and_salvage_the_ring() {
         assert_eq!(h.node(1).phase(), Phase::LevelWait);
         let lost = node_record(&mut h, volume).id;
         let outcome = h.remove(1, lost);
-        assert!(matches!(outcome, RemoveOutcome::Pending(_)), "{outcome:?}");
+        assert_matches!(outcome, RemoveOutcome::Pending(_));
         h.advance_ms(100);
     }
     assert!(serves(&h, &[1]));

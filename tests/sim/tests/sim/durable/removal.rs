@@ -49,7 +49,7 @@ fn two_halves_of_a_ring_cannot_remove_each_other() {
         h.advance_ms(3000);
         for (at, removed) in [(1, &other), (5, &other), (2, &one), (6, &one)] {
             for host in removed {
-                assert!(matches!(h.remove(at, h.at(*host)), RemoveOutcome::Pending(_)), "{host} at {at}");
+                assert_matches!(h.remove(at, h.at(*host)), RemoveOutcome::Pending(_), "{host} at {at}");
             }
         }
         h.advance_ms(12_000);

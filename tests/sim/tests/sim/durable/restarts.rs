@@ -181,7 +181,7 @@ fn replay_keeps_the_order_of_deletes_among_more_puts_than_it_collects_at_once() 
         let delete = (n % 7 == 0).then_some(Change::Delete { condition });
         for change in [put].into_iter().chain(delete) {
             let reply = h.call(1, Request::Change { key: Key::new(&[n % 50]), change });
-            assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+            assert_matches!(reply, Reply::Changed { .. });
         }
     }
     let read_all = |h: &mut Hosts| -> Vec<Reply> {

@@ -243,17 +243,14 @@ fn the_rings_own_collection_is_no_data_of_clients_and_serves_throughout_a_restor
     let after = revision(h.call(1, put_own("before")));
     assert_eq!((h.status(1).keys, back_up(&mut h, 1)), (0, Ok(Vec::new())));
     let listed = h.call(1, Request::ListCollections);
-    assert!(matches!(&listed, Reply::Collections(l) if l.collections.is_empty()), "{listed:?}");
+    assert_matches!(&listed, Reply::Collections(l) if l.collections.is_empty());
 
     let (first, _) = begin_restore(&mut h, 1, 1).expect("the ring counts as empty");
     let query = Query::Changes { after, include_previous: false };
     let watcher = h.submit(3, Request::Query { collection: Key::new(RING_COLLECTION), query });
     revision(h.call(2, put_own("during")));
     let seen = h.reply(watcher);
-    assert!(
-        matches!(&seen, Some(Reply::Queried(r)) if r.as_ref().as_ref().is_ok_and(|r| r.revision > after)),
-        "{seen:?}"
-    );
+    assert_matches!(&seen, Some(Reply::Queried(r)) if r.as_ref().as_ref().is_ok_and(|r| r.revision > after));
     h.advance_ms(500);
     ALL.into_iter().for_each(|host| assert_eq!(own_keys(&mut h, host), [2, 2]));
     let forged = BackupEntry::Quota { collection: Key::new(RING_COLLECTION), quota_bytes: 1 };

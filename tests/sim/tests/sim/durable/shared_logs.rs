@@ -399,10 +399,7 @@ fn write_behind_the_back_of_the_leader<M: Machine>(h: Hosts<M>) {
     h.advance_ms(300);
     h.heal();
     let reply = h.reply(read);
-    assert!(
-        matches!(reply, Some(Reply::Value { version, .. }) if version == written),
-        "a stale read: {reply:?}"
-    );
+    assert_matches!(reply, Some(Reply::Value { version, .. }) if version == written, "a stale read");
 }
 
 #[test]

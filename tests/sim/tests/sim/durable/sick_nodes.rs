@@ -6,6 +6,7 @@ use dht::Config;
 use messages::api::Impairment;
 use messages::{Failure, Reply};
 use sim::hosts::{Hosts, durable_config};
+use std::assert_matches;
 
 fn replacing_ring(count: u16) -> Hosts {
     ring(Hosts::with(1, Config { replace_after: Duration::from_secs(10), ..durable_config() }), count)
@@ -16,7 +17,7 @@ fn assert_writes(h: &mut Hosts, host: u16) {
     let pending: Vec<_> = (0..64).map(|key| h.put(host, &format!("key {key}"))).collect();
     for id in pending {
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. }));
     }
 }
 
@@ -281,5 +282,5 @@ fn a_write_succeeds_although_its_session_was_closed_and_its_first_attempt_is_los
     h.cut_power(leader);
     let id = h.put(4, "after");
     let reply = h.reply(id);
-    assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Changed { .. }));
 }

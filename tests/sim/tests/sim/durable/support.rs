@@ -94,7 +94,7 @@ pub(crate) fn assert_has_all<M: Machine>(h: &mut Hosts<M>, host: u16, keys: &[St
 pub(crate) fn assert_no_stale_answer(h: &mut Hosts, host: u16, key: &str) {
     let target = Box::new(StaleTarget::Key(Key::new(key.as_bytes())));
     let reply = h.call(host, Request::ReadStale { target, staleness: Staleness::default() });
-    assert!(matches!(reply, Reply::Failed(Failure::Unavailable { .. })), "{reply:?}");
+    assert_matches!(reply, Reply::Failed(Failure::Unavailable { .. }));
 }
 
 /// Runs until the event that answers a request, so that a fault can follow at the same instant.
@@ -111,7 +111,7 @@ pub(crate) fn step_to_reply<M: Machine>(h: &mut Hosts<M>, id: RequestId) -> Opti
 pub(crate) fn write_and_stop<M: Machine>(h: &mut Hosts<M>, host: u16, key: &str) {
     let id = h.put(host, key);
     let reply = step_to_reply(h, id);
-    assert!(matches!(reply, Some(Reply::Changed { .. })), "the write of {key} was answered {reply:?}");
+    assert_matches!(reply, Some(Reply::Changed { .. }), "the write of {key} was answered {reply:?}");
 }
 
 /// A write of one key of a collection.

@@ -182,5 +182,5 @@ fn a_backup_says_what_is_left_of_each_ttl_lease_even_if_it_has_ended_since_the_c
     };
     let left_ms = [HELD, ttl_lease(5), ttl_lease(40), ttl_lease(60)]
         .map(|id| left_ms.get(&BackupPosition::Lease(key("c"), id)).copied());
-    assert!(matches!(left_ms, [None, Some(0), Some(29_000..=30_100), Some(49_000..=50_000)]), "{left_ms:?}");
+    assert_matches!(left_ms, [None, Some(0), Some(29_000..=30_100), Some(49_000..=50_000)]);
 }

@@ -125,7 +125,7 @@ fn win_again_with_a_stalled_disk<M: Machine>(h: Hosts<M>) {
     h.advance_ms(300);
     assert!(h.voting_log(b).last() >= index, "the follower has voted");
     assert!(h.voting_log(a).chosen() < index, "the leader's old vote was counted");
-    assert!(matches!(h.take(id), None | Some(Some(Reply::Failed(_)))), "the write waits or has timed out");
+    assert_matches!(h.take(id), None | Some(Some(Reply::Failed(_))), "the write waits or has timed out");
 
     h.cut_all_power();
     h.cluster.stall_disk(a, false);
@@ -207,7 +207,7 @@ fn promise_while_a_vote_waits_for_its_sync<M: Machine>(h: Hosts<M>) {
     let candidate = h.at(c);
     h.step_until("the follower promises", |h| h.voting_log(b).promised().node == candidate);
     h.cluster.stall_disk(b, false);
-    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })), "the held vote arrives");
+    assert_matches!(h.reply(id), Some(Reply::Changed { .. }), "the held vote arrives");
 
     h.write(c, "new");
     assert!(h.leads(a), "the first leader does not know that it was deposed");

@@ -8,6 +8,7 @@ use dht::Config;
 use messages::verify::{ComparisonState, Provenance};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 
 /// The key that is damaged. It is the last one, and stays so.
 pub(super) const KEY: &str = "x last";
@@ -76,7 +77,7 @@ fn a_restarted_node_that_copies_damage_does_not_outvote_the_good_replica() {
         copied += u32::from(!h.has_applied(fresh, KEY));
         settle(&mut h, 3);
         assert_disputed(&mut h, good);
-        assert!(matches!(&reports(&mut h, good)[..], [r] if r.items.len() == 2 && !r.has_discarded()));
+        assert_matches!(&reports(&mut h, good)[..], [r] if r.items.len() == 2 && !r.has_discarded());
         keep(&mut h, good, 3);
         let blamed = h.status(good).availability.diverged;
         assert_eq!(blamed.iter().map(|(_, node)| node.id).collect::<Vec<_>>(), [h.at(bad)]);

@@ -92,7 +92,7 @@ fn shedding_ends_and_is_undone_when_the_data_is_deleted() {
     h.until("it has joined", |h| h.cluster.serving().len() == 7);
     for n in 0..20 {
         let reply = h.call(7, delete_below(&collection(n), "z", false));
-        assert!(matches!(&reply, Reply::Edited(edited) if edited.is_ok()), "{reply:?}");
+        assert_matches!(&reply, Reply::Edited(edited) if edited.is_ok());
         // The deleted values are history from the next revision on.
         write(&mut h, put_in(&collection(n), "small", 1));
     }

@@ -37,7 +37,7 @@ fn value(bytes: usize) -> Value {
 fn store(h: &mut Hosts, at: u16, key: &str, value: &Value) {
     let id = h.submit(at, put(key, value));
     let reply = h.reply(id);
-    assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Changed { .. }));
 }
 
 /// The first key of each partition that a host leads.
@@ -214,7 +214,7 @@ fn join_beside(h: &mut Hosts, request: &Request, seconds: usize, memory_bytes: u
         let id = h.submit(1, request.clone());
         h.advance_ms(50);
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Changed { .. } | Reply::Edited(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. } | Reply::Edited(_)));
         assert!([1, 2].iter().all(|at| h.node(*at).memory_usage().total_bytes() <= memory_bytes));
         if h.is_fully_replicated(3) {
             break;
@@ -442,7 +442,7 @@ fn write_p99(h: &mut Hosts, is_done: impl Fn(&Hosts, u16) -> bool) -> Duration {
         h.advance_ms(1);
         open.retain(|(id, began)| {
             let Some(reply) = h.take(*id) else { return true };
-            assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+            assert_matches!(reply, Some(Reply::Changed { .. }));
             latencies.push(h.cluster.now().since(*began));
             false
         });
@@ -510,7 +510,7 @@ fn a_partition_logs_its_ttls_only_when_it_is_its_turn_to_move() {
     });
     let entries_max = ends(&h).into_iter().zip(before).map(|(after, before)| after - before).max();
     // The new membership and two new leaders, each after one or two checkpoints.
-    assert!(matches!(entries_max, Some(5..=7)), "{entries_max:?}");
+    assert_matches!(entries_max, Some(5..=7));
 }
 
 #[test]

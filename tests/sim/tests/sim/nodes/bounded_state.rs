@@ -150,7 +150,7 @@ fn a_write_whose_entry_would_not_fit_into_a_message_is_refused() {
         let edit = txn(names().map(|name| put_op(&name, 15_000, LeaseId::NONE)).collect());
         for request in [Request::Transact(Box::new(commit)), Request::Transact(Box::new(retry)), edit] {
             let reply = h.call(1, request);
-            assert!(matches!(reply, Reply::Failed(Failure::ValueTooLong { .. })), "{reply:?}");
+            assert_matches!(reply, Reply::Failed(Failure::ValueTooLong { .. }));
         }
         h.advance_ms(100);
         let mut replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());

@@ -45,7 +45,7 @@ fn an_attempt_that_a_congested_link_loses_is_repeated_before_the_deadline() {
         assert!(h.cluster.network().tally().cut > 0 && h.take(id).is_none(), "the first attempt is lost");
         h.heal();
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. }));
     }
 }
 

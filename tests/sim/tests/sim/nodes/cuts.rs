@@ -278,7 +278,7 @@ fn snapshots_that_are_not_released_are_limited_and_expire() {
     assert_eq!(h.call(2, OPEN), Reply::ClientSnapshot(ClientSnapshotReply::Postponed(CutObstacle::TooMany)));
     assert_eq!(scan(&mut h, 1, ids[0]), all(0, 0));
     let backup = h.call(1, Request::Backup(Box::new(messages::api::backup::BackupRequest::Begin)));
-    assert!(matches!(backup, Reply::Backup(begun) if begun.is_ok()), "a backup has a pin of its own");
+    assert_matches!(backup, Reply::Backup(begun) if begun.is_ok(), "a backup has a pin of its own");
     h.advance_ms(60_000);
     assert_eq!((cut_bytes(&h), scan(&mut h, 1, ids[0])), (0, LOST));
     open(&mut h, 2);

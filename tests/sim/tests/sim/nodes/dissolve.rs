@@ -3,6 +3,7 @@
 
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, put};
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 /// Hosts 1 to 3 are one ring, hosts 4 and 5 another one whose founder knows the first, each with a key of its
@@ -94,7 +95,7 @@ fn dissolve_answers_pending_requests() {
     h.until("one ring of five", |h| sizes(h) == [5]);
     assert_eq!(h.reply(leave), Some(Reply::Left { is_clean: false }));
     let changed = h.reply(change);
-    assert!(matches!(changed, Some(Reply::Failed(_) | Reply::Changed { .. })), "{changed:?}");
+    assert_matches!(changed, Some(Reply::Failed(_) | Reply::Changed { .. }));
 }
 
 /// Two operators force recovery concurrently at different nodes. All nodes must then see the same data.
@@ -111,7 +112,7 @@ fn two_salvages_at_once_leave_one_ring() {
         let requests = [1, 2].map(|host| h.submit(host, Request::ForceRecovery { is_dry_run: false }));
         for id in requests {
             let reply = h.reply(id);
-            assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");
+            assert_matches!(reply, Some(Reply::Recovered(_)));
         }
         h.until("the survivors are fully replicated", |h| h.is_fully_replicated(3));
         for key in &keys {

@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use ring::PartitionId;
 use sim::hosts::Hosts;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use store::collection::{KeyRange, Op, PageBudget, Put, Txn};
 use store::key::in_order;
@@ -87,10 +88,7 @@ pub(super) fn transact(h: &mut Hosts, documents: &mut Documents, mut writes: Wri
         writes.iter().map(|(key, value)| Step { key: key.clone(), change: Some(change(value)) }).collect();
     let reply =
         h.call(1, Request::Transact(Box::new(TxRequest { steps, commit: true, ..TxRequest::default() })));
-    assert!(
-        matches!(&reply, Reply::Transacted(done) if matches!(done.outcome, TxOutcome::Committed(_))),
-        "{reply:?}"
-    );
+    assert_matches!(&reply, Reply::Transacted(done) if matches!(done.outcome, TxOutcome::Committed(_)));
     apply(documents, writes);
 }
 
@@ -104,7 +102,7 @@ pub(super) fn edit(h: &mut Hosts, name: &Key, documents: &mut Documents, writes:
             1,
             Request::Edit { collection: name.clone(), edit: CollectionEdit::Txn(Txn::unconditional(op)) },
         );
-        assert!(matches!(&reply, Reply::Edited(result) if result.is_ok()), "{reply:?}");
+        assert_matches!(&reply, Reply::Edited(result) if result.is_ok());
     }
     apply(documents, writes);
 }

@@ -31,7 +31,7 @@ fn a_second_node_joins_an_empty_ring_and_a_pending_watch_survives() {
         h.call(2, Request::Edit { collection, edit: CollectionEdit::Txn(Txn::unconditional(put)) });
         let Some(Reply::Queried(result)) = h.reply(watch) else { panic!("seed {seed}: the watch failed") };
         let data = result.expect("the query is valid").data;
-        assert!(matches!(data, QueryData::Changes { revisions, .. } if revisions.len() == 1), "seed {seed}");
+        assert_matches!(data, QueryData::Changes { revisions, .. } if revisions.len() == 1, "seed {seed}");
     }
 }
 
@@ -43,7 +43,7 @@ fn writes_that_start_at_any_moment_of_a_join_succeed() {
         h.start(2, &[1], false);
         h.advance_ms(delay_ms);
         let put = h.put(1, "key");
-        assert!(matches!(h.reply(put), Some(Reply::Changed { .. })), "after {delay_ms} ms");
+        assert_matches!(h.reply(put), Some(Reply::Changed { .. }), "after {delay_ms} ms");
         h.until("the second node joins", |h| h.is_fully_replicated(2));
         assert!(h.has(2, "key"), "after {delay_ms} ms");
     }

@@ -11,6 +11,7 @@ use messages::tx::{Step, TxLog};
 use messages::{Failure, Message, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
+use std::assert_matches;
 use store::{Action, Change, Command, Condition, RecordRef, Value};
 
 const DELAY: Duration = Duration::from_millis(2);
@@ -148,7 +149,7 @@ fn a_failed_condition_writes_nothing_and_names_its_key() {
     let mut h = ring();
     let create = change("b", Change::Put { value: Value::int(7), condition: Condition::Absent });
     let reply = call(&mut h, 2, one_call(vec![add("a", 5), create]));
-    assert!(matches!(&reply, Reply::Transacted(t) if t.outcome == TxOutcome::Failed(name("b"))), "{reply:?}");
+    assert_matches!(&reply, Reply::Transacted(t) if t.outcome == TxOutcome::Failed(name("b")));
     assert_eq!((value(&mut h, "a"), counts(&mut h)), (Some(Value::int(0)), (4, 0)));
 }
 

@@ -206,7 +206,7 @@ fn clients_that_repeat_long_comparisons_are_served_in_turn() {
         h.step();
         for (host, id) in &mut calls {
             let Some(reply) = h.take(*id) else { continue };
-            assert!(matches!(reply, Some(Reply::Edited(_))), "{reply:?} after {served:?}");
+            assert_matches!(reply, Some(Reply::Edited(_)), "{reply:?} after {served:?}");
             served.push(*host);
             *id = h.submit(*host, request.clone());
         }

@@ -49,7 +49,7 @@ fn fill(h: &mut Hosts, keys: usize, value_bytes: usize) {
     for i in 0..keys {
         let change = Change::Put { value: Value::bytes(&vec![7; value_bytes]), condition: Condition::Always };
         let reply = h.call(1, Request::Change { key: Key::new(format!("large-{i}").as_bytes()), change });
-        assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+        assert_matches!(reply, Reply::Changed { .. });
     }
     h.advance_ms(12_000);
 }
@@ -174,7 +174,7 @@ fn a_node_that_is_cut_off_changes_nothing_and_still_reports_its_view() {
         assert_eq!((report.is_changed, report.refusal), (false, Some(LayoutRefusal::NoQuorum)));
     }
     let read = h.call(1, Request::ChangeLayout { change: LayoutChange::default(), is_dry_run: true });
-    assert!(matches!(&read, Reply::Layout(report) if report.before.copies.get() == 3), "{read:?}");
+    assert_matches!(&read, Reply::Layout(report) if report.before.copies.get() == 3);
     h.heal();
     settle(&mut h, &up_to(5));
     assert_eq!(followed(&h, &up_to(5)), [3].into());
@@ -207,7 +207,7 @@ fn confirming_the_layout_cancels_a_write_that_is_still_on_its_way() {
         let hold = h.hold(&[gateway], &up_to(5), is_write);
         let id = submit_change(&mut h, gateway, 1);
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Failed(Failure::Unknown { .. }))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Failed(Failure::Unknown { .. })));
         if is_confirmed {
             let report = h.change_layout(gateway % 5 + 1, copies(3));
             assert_eq!((report.is_changed, report.refusal), (false, None));
@@ -271,7 +271,7 @@ fn copies_that_do_not_fit_are_refused() {
     let mut h = Hosts::with(1, config).formed(5);
     fill(&mut h, 520, 7000);
     let report = h.change_layout(1, copies(5));
-    assert!(matches!(report.refusal, Some(LayoutRefusal::TooFull(..))), "{report:?}");
+    assert_matches!(report.refusal, Some(LayoutRefusal::TooFull(..)), "{report:?}");
     assert!(!report.is_changed && h.change_layout(1, copies(1)).is_changed);
 
     let mut h = Hosts::durable_ring(1, 4);

@@ -5,6 +5,7 @@ use ring::members::MemberState;
 use sim::hosts::{Hosts, get};
 use sim::settings::Settings;
 use sim::{Profile, Scenario};
+use std::assert_matches;
 
 /// Demands that each of these hosts writes to every partition within half a second, again and again.
 fn assert_serve(h: &mut Hosts, hosts: &[u16]) {
@@ -14,10 +15,7 @@ fn assert_serve(h: &mut Hosts, hosts: &[u16]) {
         h.advance_ms(500);
         for (host, id) in pending {
             let reply = h.take(id);
-            assert!(
-                matches!(reply, Some(Some(Reply::Changed { .. }))),
-                "host {host}, round {round}: {reply:?}"
-            );
+            assert_matches!(reply, Some(Some(Reply::Changed { .. })), "host {host}, round {round}");
         }
         h.advance_ms(700);
     }
@@ -96,7 +94,7 @@ fn a_gateway_in_a_large_ring_soon_finds_a_relay_to_a_leader_that_it_only_hears()
         let began = h.cluster.now();
         let reply = h.call(gateway, get("key"));
         let time = h.cluster.now().since(began);
-        assert!(matches!(reply, Reply::Value { .. }), "host {gateway}: {reply:?}");
+        assert_matches!(reply, Reply::Value { .. }, "host {gateway}");
         assert!(time.as_millis() < 2500, "host {gateway}: {time:?}");
         h.reconnect(fault);
     }

@@ -371,7 +371,7 @@ fn a_retry_commits_beside_steady_writers_of_its_range() {
                 let (log, _) = list_with(counting(), *conflicts, |request| writers.beside(&mut h, request));
                 is_committed(&writers.beside(&mut h, commit(log, steps.clone())))
             });
-            assert!(matches!(conflicts, Some(1 | 2)), "{conflicts:?}");
+            assert_matches!(conflicts, Some(1 | 2));
         }
     }
 }
@@ -396,7 +396,7 @@ fn a_transaction_that_lists_can_hold_a_lease_but_use_no_key_of_its_collection() 
     for mut h in rings() {
         let edit = |h: &mut Hosts, edit| {
             let reply = h.call(1, Request::Edit { collection: name("control"), edit });
-            assert!(matches!(&reply, Reply::Edited(result) if result.is_ok()), "{reply:?}");
+            assert_matches!(&reply, Reply::Edited(result) if result.is_ok());
         };
         edit(&mut h, CollectionEdit::Grant { lease: LEASE, ttl_s: 600 });
         edit(&mut h, edit_of(vec![put_item("lock", value_of(1), LEASE)]));

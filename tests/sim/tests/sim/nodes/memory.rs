@@ -6,6 +6,7 @@ use messages::collections::Query;
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::address;
+use std::assert_matches;
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
@@ -109,7 +110,7 @@ fn a_burst_of_rewrites_waits_for_compaction_instead_of_failing() {
         let burst: Vec<_> = (0..16).map(|_| h.submit(1, put_in("c", "state", VALUE_BYTES))).collect();
         for id in burst {
             let reply = h.reply(id);
-            assert!(matches!(reply, Some(Reply::Edited(_))), "{reply:?}");
+            assert_matches!(reply, Some(Reply::Edited(_)));
         }
     }
 }
@@ -137,7 +138,7 @@ fn a_pause_of_growth_delays_only_the_writes_that_add_data_and_costs_no_history()
     h.cluster.set_growth_paused(false);
     for id in growing {
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Changed { .. } | Reply::Edited(_))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. } | Reply::Edited(_)));
     }
 }
 

@@ -100,7 +100,7 @@ fn an_isolated_node_rejects_writes_and_applies_none() {
     let requests: Vec<RequestId> = keys.iter().map(|k| h.put(1, k)).collect();
     for id in requests {
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Failed(Failure::Unavailable { .. }))), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Failed(Failure::Unavailable { .. })));
     }
     cuts.into_iter().for_each(|c| h.cluster.network().end(c));
     h.advance_ms(5000);
@@ -158,7 +158,7 @@ fn a_leaving_node_learns_the_outcome_of_writes_whose_replies_were_lost() {
     h.cluster.network().end(mute);
     for id in requests {
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. }));
     }
     assert_eq!(h.reply(leave), Some(Reply::Left { is_clean: true }));
 }

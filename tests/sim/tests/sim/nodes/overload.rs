@@ -49,7 +49,7 @@ fn undecided_bytes(h: &Hosts, host: u16) -> usize {
 fn assert_all_applied(h: &mut Hosts, pending: Vec<RequestId>) {
     for id in pending {
         let reply = h.reply(id);
-        assert!(matches!(reply, Some(Reply::Changed { .. })), "{reply:?}");
+        assert_matches!(reply, Some(Reply::Changed { .. }));
     }
 }
 

@@ -64,7 +64,7 @@ fn appends_are_applied_once_through_lost_messages_and_a_power_cut_at_the_leader(
         h.cluster.network().set_conditions(reliable);
         h.restart(&[leader]);
         for id in requests {
-            assert!(matches!(h.reply(id), Some(Reply::Changed { .. })), "seed {seed}");
+            assert_matches!(h.reply(id), Some(Reply::Changed { .. }), "seed {seed}");
         }
         h.advance_ms(1000);
         h.cut_all_power();

@@ -228,6 +228,6 @@ fn a_quota_denies_a_commit_but_allows_deletes_and_releases() {
         let step = AdminStep::SetQuota { quota_bytes: is_reached.then_some(1) };
         let reply =
             h.call(1, Request::Backup(Box::new(BackupRequest::Administer { collection: control(), step })));
-        assert!(matches!(&reply, Reply::Backup(result) if result.is_ok()), "{reply:?}");
+        assert_matches!(&reply, Reply::Backup(result) if result.is_ok());
     });
 }

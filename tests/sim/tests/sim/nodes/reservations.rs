@@ -69,7 +69,7 @@ fn a_write_that_opens_its_client_session_waits_for_a_reservation() {
         let write = h.put(2, "a");
         h.advance_ms(MOMENT_MS);
         commit(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) });
-        assert!(matches!(h.reply(write), Some(Reply::Changed { .. })));
+        assert_matches!(h.reply(write), Some(Reply::Changed { .. }));
     }
 }
 
@@ -111,7 +111,7 @@ fn clients_that_vanish_delay_a_writer_only_briefly() {
         (0..20).for_each(|_| _ = retry(&mut h, 2, &["a"]));
         h.advance_ms(MOMENT_MS);
         let began = h.cluster.now();
-        assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+        assert_matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. });
         let waited_ms = h.cluster.now().since(began).as_millis();
         assert!((100..700).contains(&waited_ms), "the write has waited for {waited_ms} ms");
         assert!(is_conflict(&call(&mut h, 1, TxRequest { log, ..one_call(vec![add("a", 1)]) })));
@@ -131,7 +131,7 @@ fn a_client_that_keeps_reserving_with_a_forged_age_cannot_make_a_write_fail() {
             h.advance_ms(100);
             write = write.or_else(|| Some(h.put(2, "a")));
         }
-        assert!(matches!(write.and_then(|id| h.take(id)), Some(Some(Reply::Changed { .. }))));
+        assert_matches!(write.and_then(|id| h.take(id)), Some(Some(Reply::Changed { .. })));
     }
 }
 

@@ -6,6 +6,7 @@ mod small_members;
 use dht::Config;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::{Change, Condition, Key, Value};
 
 pub(crate) const MEMORY_BYTES: usize = 1 << 20;
@@ -39,7 +40,7 @@ pub(crate) fn fill(h: &mut Hosts, percent: usize) -> Vec<String> {
         keys.push(format!("key {}", keys.len()));
         let change = Change::Put { value: Value::string(&"x".repeat(2000)), condition: Condition::Always };
         let reply = h.call(1, Request::Change { key: Key::new(keys[keys.len() - 1].as_bytes()), change });
-        assert!(matches!(reply, Reply::Changed { .. }), "{reply:?}");
+        assert_matches!(reply, Reply::Changed { .. });
     }
     h.advance_ms(2000);
     keys

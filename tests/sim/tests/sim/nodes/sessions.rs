@@ -66,7 +66,7 @@ fn increment() -> Request {
 
 fn assert_count(h: &mut Hosts, host: u16, count: i64) {
     let reply = h.call(host, get("n"));
-    assert!(matches!(&reply, Reply::Value { value, .. } if *value == Some(Value::int(count))), "{reply:?}");
+    assert_matches!(&reply, Reply::Value { value, .. } if *value == Some(Value::int(count)));
 }
 
 /// Pauses host 4 until its session is closed.
@@ -140,7 +140,7 @@ fn a_first_write_succeeds_if_its_leader_dies_at_any_moment() {
         let id = h.submit(4, increment());
         (0..steps).for_each(|_| h.step());
         h.crash(leader);
-        assert!(matches!(h.reply(id), Some(Reply::Changed { .. })), "after {steps} steps");
+        assert_matches!(h.reply(id), Some(Reply::Changed { .. }), "after {steps} steps");
         assert_count(&mut h, follower, 1);
     }
 }

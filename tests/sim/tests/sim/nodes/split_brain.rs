@@ -29,7 +29,7 @@ fn advance_expecting_one_ring(h: &mut Hosts, ring: RingId, millis: u64, seed: u6
 fn salvage_partitions_without_quorum(h: &mut Hosts) {
     let id = h.submit(3, Request::ForceRecovery { is_dry_run: false });
     let reply = h.reply(id);
-    assert!(matches!(reply, Some(Reply::Recovered(_))), "{reply:?}");
+    assert_matches!(reply, Some(Reply::Recovered(_)));
     h.until("the ring is fully replicated", |h| h.is_fully_replicated(3));
 }
 

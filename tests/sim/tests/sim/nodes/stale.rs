@@ -70,7 +70,7 @@ fn the_age_stays_small_on_an_idle_ring_at_every_node() {
     for host in (1..=7).cycle().take(21) {
         h.advance_ms(2345);
         assert!(age(&mut h, host, "k") < HEALTHY);
-        assert!(matches!(read(&mut h, host, "other"), Ok((false, Some(age))) if age < HEALTHY));
+        assert_matches!(read(&mut h, host, "other"), Ok((false, Some(age))) if age < HEALTHY);
     }
     assert_eq!(age(&mut ring(1), 1, "k"), Duration::ZERO);
 }
@@ -93,12 +93,9 @@ fn the_age_grows_at_a_cut_off_leader_until_it_is_back() {
     h.write(follower, "later");
     h.advance_ms(10_000);
     assert!(!h.leads(leader) && age(&mut h, leader, "k") > Duration::from_secs(10));
-    assert!(matches!(read(&mut h, leader, "later"), Ok((false, Some(_)))));
+    assert_matches!(read(&mut h, leader, "later"), Ok((false, Some(_))));
     let refused = read_with(&mut h, leader, "later", within(5000));
-    assert!(
-        matches!(refused, Err(Failure::TooStale { age: Some(age), .. }) if age.as_secs() >= 10),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Failure::TooStale { age: Some(age), .. }) if age.as_secs() >= 10);
     assert!(age(&mut h, follower, "later") < HEALTHY);
     h.heal();
     h.until("the ring is whole", |h| h.is_fully_replicated(3));
@@ -132,7 +129,7 @@ fn a_minority_answers_from_its_one_replica_from_the_first_instant() {
             for host in minority {
                 age(&mut h, host, "k");
                 let serializable = Staleness { age_max: None, prefers_current: true };
-                assert!(matches!(read_with(&mut h, host, "k", serializable), Ok((true, _))));
+                assert_matches!(read_with(&mut h, host, "k", serializable), Ok((true, _)));
             }
         }
     }
@@ -148,7 +145,7 @@ fn a_node_that_reaches_no_replica_is_unavailable() {
         h.advance_ms(wait_ms);
         for host in &others[..3] {
             for key in ["k", "other"] {
-                assert!(matches!(read(&mut h, *host, key), Err(Failure::Unavailable { .. })));
+                assert_matches!(read(&mut h, *host, key), Err(Failure::Unavailable { .. }));
             }
         }
     }
@@ -161,7 +158,7 @@ fn a_learner_does_not_answer() {
     h.step_until("host 2 has a snapshot", |h| h.has_applied(2, "k"));
     assert!(!h.log(2).members().contains(h.at(2)));
     h.isolate(2);
-    assert!(matches!(read(&mut h, 2, "k"), Err(Failure::Unavailable { .. })));
+    assert_matches!(read(&mut h, 2, "k"), Err(Failure::Unavailable { .. }));
 }
 
 #[test]
@@ -174,10 +171,10 @@ fn a_durable_node_that_restarts_alone_answers_with_an_unknown_age() {
     for wait_ms in [100, 5000] {
         h.advance_ms(wait_ms);
         assert_eq!(read(&mut h, 1, "k"), Ok((true, None)));
-        assert!(matches!(
+        assert_matches!(
             read_with(&mut h, 1, "k", within(3_600_000)),
             Err(Failure::TooStale { age: None, .. })
-        ));
+        );
     }
     h.restart(&[2]);
     h.advance_ms(4000);
@@ -240,5 +237,5 @@ fn a_replica_that_misses_a_write_does_not_match_its_peers() {
     }
     h.write(leader, "later");
     h.advance_ms(3000);
-    assert!(matches!(read(&mut h, follower, "later"), Ok((false, Some(age))) if age.as_secs() >= 3));
+    assert_matches!(read(&mut h, follower, "later"), Ok((false, Some(age))) if age.as_secs() >= 3);
 }

@@ -9,6 +9,7 @@ use messages::sweep::Swept;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
+use std::assert_matches;
 use std::collections::BTreeSet;
 use store::Key;
 use store::collection::{KeyRange, PageBudget};
@@ -60,7 +61,7 @@ fn a_listing_sends_one_request_to_each_node() {
     let swept = list(&mut h, 2);
     assert_eq!((swept.page.found.len(), swept.page.next, swept.missing.is_empty()), (11, None, true));
     let new: Vec<u64> = sent(&mut h).iter().zip(before).map(|(after, before)| after - before).collect();
-    assert!(matches!(new[..], [2, ..=6, 0, 0]), "{new:?}");
+    assert_matches!(new[..], [2, ..=6, 0, 0]);
 }
 
 #[test]

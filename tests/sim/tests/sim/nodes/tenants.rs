@@ -67,7 +67,7 @@ fn set_key_quota(h: &mut Hosts, quota_keys: u64) {
     let step = AdminStep::SetKeyQuota { quota_keys: Some(quota_keys) };
     let reply =
         h.call(1, Request::Backup(Box::new(BackupRequest::Administer { collection: control(), step })));
-    assert!(matches!(&reply, Reply::Backup(result) if result.is_ok()), "{reply:?}");
+    assert_matches!(&reply, Reply::Backup(result) if result.is_ok());
 }
 
 /// Crowds book seats below the limit, while seats are freed and nodes are replaced. Returns the most seats at

@@ -4,6 +4,7 @@ use super::txn_support::{self, commit, one_call, value};
 use dht::Config;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, durable_config};
+use std::assert_matches;
 use store::patch::Patch;
 use store::{Change, ChangeRefusal, Condition, Data, Key, Value};
 
@@ -40,7 +41,7 @@ fn alone_and_in_a_transaction_each_change_sets_the_time_of_expiry() {
             commit(&mut h, 2, one_call(steps.collect()));
         } else {
             for (key, next) in &changes {
-                assert!(matches!(change(&mut h, key, next.clone()), Reply::Changed { .. }), "{key}");
+                assert_matches!(change(&mut h, key, next.clone()), Reply::Changed { .. }, "{key}");
             }
         }
         let mut values_after = |millis| {
@@ -111,7 +112,7 @@ fn a_write_that_depends_on_the_value_keeps_the_time_of_expiry() {
             if is_transaction {
                 commit(&mut h, 2, one_call(vec![txn_support::change(key, next.clone())]));
             } else {
-                assert!(matches!(change(&mut h, key, next.clone()), Reply::Changed { .. }), "{key}");
+                assert_matches!(change(&mut h, key, next.clone()), Reply::Changed { .. }, "{key}");
             }
         }
         assert_eq!(changes.each_ref().map(|(key, _)| h.has(1, key)), [true; 4]);

@@ -96,7 +96,7 @@ fn one_transaction_may_use_all_free_memory_but_no_more() {
     let has_value = |r: &Reply| matches!(r, Reply::Value { value: Some(v), .. } if v.as_bytes().len() == MIB);
     assert_eq!(read.results.iter().filter(|result| has_value(result)).count(), 12);
     let refusal = call(&mut h, 3, one_call(steps(24, get)));
-    assert!(matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. })), "{refusal:?}");
+    assert_matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. }));
 }
 
 fn with_values_and_history() -> Hosts {
@@ -129,7 +129,7 @@ fn with_a_rule_history_gives_way_only_to_a_transaction_that_writes() {
     h.advance_ms(2000);
     let history_bytes = h.node(3).memory_usage().history_bytes;
     let refusal = call(&mut h, 3, one_call(steps(28, get)));
-    assert!(matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. })), "{refusal:?}");
+    assert_matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. }));
     h.advance_ms(1000);
     assert_eq!(h.node(3).memory_usage().history_bytes, history_bytes);
 
@@ -145,7 +145,7 @@ fn values_that_would_not_fit_into_the_response_are_not_read() {
     let read = |keys| TxRequest { response_bytes_max: Some(5 * MIB), ..one_call(steps(keys, get)) };
     let id = submit(&mut h, 3, read(8));
     let (replies, peak_bytes) = replies_and_peak(&mut h, vec![id]);
-    assert!(matches!(replies[..], [Reply::Failed(Failure::ResponseTooLarge { .. })]), "{replies:?}");
+    assert_matches!(replies[..], [Reply::Failed(Failure::ResponseTooLarge { .. })]);
     assert_eq!(peak_bytes, 0);
     assert!(is_committed(&call(&mut h, 3, read(4))));
 }
@@ -191,10 +191,7 @@ fn a_large_commit_is_not_aborted_while_its_value_crosses_a_slow_link() {
         let large = h.reply(large);
         assert!(h.cluster.now().since(began) > Duration::from_secs(2), "the link is too fast");
         let has_waited = |took: Duration| took > Duration::from_millis(500);
-        assert!(
-            matches!(small, Some((Reply::Changed { .. }, took)) if has_waited(took) == reads_counter),
-            "{reads_counter} {small:?}"
-        );
+        assert_matches!(small, Some((Reply::Changed { .. }, took)) if has_waited(took) == reads_counter, "{reads_counter} {small:?}");
         assert!(large.as_ref().is_some_and(is_committed), "{large:?}");
         assert_eq!((1..=3).map(|host| h.stats(host).totals.stalled_aborts).sum::<u64>(), 0);
     }

@@ -5,6 +5,7 @@ use dht::partition::Partition;
 use messages::api::TxRequest;
 use messages::{Failure, Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 use store::Value;
 
 fn transfer() -> TxRequest {
@@ -71,7 +72,7 @@ fn a_decision_partition_without_a_quorum_does_not_block_keys_in_healthy_ones() {
     h.advance_ms(100);
     h.separate(&[1, 2, 3], &[4, 5]);
     let reply = call(&mut h, 1, request);
-    assert!(matches!(reply, Reply::Failed(Failure::Unavailable { .. })), "{reply:?}");
+    assert_matches!(reply, Reply::Failed(Failure::Unavailable { .. }));
     assert_eq!(value(&mut h, healthy), Some(Value::int(2)));
 }
 

@@ -70,7 +70,7 @@ fn a_new_ring_that_was_restored_from_long_versions_keeps_them_through_a_salvage(
     (2..=5).for_each(|host| h.crash(host));
     h.advance_ms(5000);
     let reply = h.call(1, Request::ForceRecovery { is_dry_run: false });
-    assert!(matches!(&reply, Reply::Recovered(report) if report.partitions_lost > 0), "{reply:?}");
+    assert_matches!(&reply, Reply::Recovered(report) if report.partitions_lost > 0);
     for key in (0..KEYS).map(|number| format!("key-{number}")) {
         h.write(1, &key);
         assert_matches!(h.call(1, get(&key)), Reply::Value { version, .. } if version > long + 5_000_000);

@@ -125,7 +125,7 @@ fn a_node_that_has_yielded_serves_nobody_and_keeps_its_keys_until_it_is_dissolve
     let mut backup = |request| h.call(1, Request::Backup(Box::new(request)));
     assert_eq!(backup(BackupRequest::Begin), Reply::Backup(Box::new(Err(BackupError::Failed(closed)))));
     let partial = backup(BackupRequest::BeginPartial { skipped: PartitionSet::default() });
-    assert!(matches!(&partial, Reply::Backup(result) if result.is_ok()), "{partial:?}");
+    assert_matches!(&partial, Reply::Backup(result) if result.is_ok());
 
     h.reconnect(cut);
     h.start(4, &[1], false);

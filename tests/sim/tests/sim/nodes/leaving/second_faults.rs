@@ -7,6 +7,7 @@ use dht::Config;
 use messages::api::StopReason;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
+use std::assert_matches;
 
 const PROMPTLY: Duration = Duration::from_secs(2);
 
@@ -68,7 +69,7 @@ fn a_node_keeps_the_last_copy_of_a_partition_without_a_quorum_until_that_is_salv
     h.advance_ms(15_000);
     assert!(h.is_running(members[0]));
     let reply = h.call(others[0], Request::ForceRecovery { is_dry_run: false });
-    assert!(matches!(&reply, Reply::Recovered(report) if report.partitions_lost == 0), "{reply:?}");
+    assert_matches!(&reply, Reply::Recovered(report) if report.partitions_lost == 0);
     assert_eq!(reports(&mut h, stops)[0].without_quorum, 0);
     h.time_to_read(others[0], &keys);
 }
