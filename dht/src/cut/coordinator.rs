@@ -339,8 +339,7 @@ impl CutCoordinator {
         self.extend_pause(ctx, pause);
         self.obstacle = obstacle;
         // A node has no room for the chain link's pins. Every cut would be for that chain link and fail, so
-        // the chain link leaves the queue. The snapshots then get their cuts until the chain link's gateway
-        // asks again.
+        // it leaves the queue. The snapshots then get their cuts until its gateway asks again.
         if attempt.chain_link.is_some()
             && obstacle == CutObstacle::TooMany
             && let Some(chain_link) = self.chain_links.pop_front()

@@ -45,8 +45,8 @@ struct Wait {
     /// The members of which a majority has to answer. `Wait::begin` chooses them, and they may be live or
     /// down. A live member has to answer even if it is no voter.
     voters: Vec<NodeRef>,
-    /// The end of the *round*, a fixed wait from the start of the wait. Until then, a member that seems dead
-    /// may still answer.
+    /// The end of the *round*, a fixed time after the wait began. Until then, a member that seems dead may
+    /// still answer.
     round_end: Time,
     next_check: Time,
     /// The members without a greeting that the last `Event::LevelWait` has named to the operator.

@@ -239,8 +239,7 @@ impl DhtNode {
             Message::ScanReply(_, reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::SweepReply(reply) => self.sweeps.on_previous_reply(ctx, from, *reply),
             Message::Cut(message) => {
-                // A chain link begins with a cut too, and can go
-                // on once that is open.
+                // A chain link begins with a cut too, and can go on once that is open.
                 if let Some(opened) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
                     self.backups.on_chain_link_opened(ctx, &mut self.gateway, opened);
                 }
