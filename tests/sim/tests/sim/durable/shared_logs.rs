@@ -646,7 +646,7 @@ fn releases_under_load(collection: &str, count: usize, interval_ms: usize) -> us
         if step < count {
             h.submit(1, put_item(collection, "key"));
         }
-        h.advance_ms(interval_ms as u64);
+        h.advance_ms(ring::to_u64(interval_ms));
     }
     h.cluster.shared_log_checker().take_releases().into_values().sum()
 }
