@@ -1,6 +1,9 @@
 //! A watch of every change of plain keys, or of many collections, that fails over to another node.
 //!
 //! Invariant: the position covers exactly the events that have been returned, and a new stream starts there.
+//!
+//! A batch's lag is the lag that the node reports, plus the time for which the response has waited in
+//! buffers. The client estimates that time from the intervals at which the node has made its responses.
 
 use crate::find::{Filter, documents, optional_value};
 use crate::route::Target;
@@ -15,14 +18,14 @@ use tokio::time::Instant;
 const LIMIT_DEFAULT: usize = 1000;
 /// Responses are merged into one batch up to this size.
 const MERGED_BYTES_MAX: usize = 1 << 20;
-/// A batch that has waited for less has the node's lag, so that a consumer which keeps up sees 0.
+/// A shorter wait in buffers is not added to a batch's lag, so that a consumer which keeps up sees 0.
 const COUNTED_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// One change; see [`Client::watch_changes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeEvent {
-    /// What a copy has to do.
+    /// What a consumer has to do to its copy of the keys.
     pub action: ChangeAction,
     /// Why the event is sent.
     pub cause: ChangeCause,
@@ -49,7 +52,7 @@ pub struct ChangeEvent {
 pub struct ChangeBatch {
     /// The changes, in order.
     pub events: Vec<ChangeEvent>,
-    /// Whether more of the initial values follow.
+    /// Whether more of the initial values follow; see [`WatchChanges::with_values`].
     pub is_listing: bool,
     /// The number of partitions that the node cannot reach. Their changes follow when it can.
     pub partitions_unreachable: u32,
@@ -76,6 +79,7 @@ pub struct ChangeWatch {
     client: Client,
     /// The request for a new stream. Once the watch has started, `position` replaces its start.
     request: v1::WatchChangesRequest,
+    /// Empty until the first stream has opened.
     position: Vec<u8>,
     /// The node has made the last response no later than this.
     made_at: Instant,
@@ -225,7 +229,8 @@ impl ChangeWatch {
         }
     }
 
-    /// Merges the responses that have arrived into a batch of `bytes`, while they fit.
+    /// Merges the responses that have already arrived into `batch`, while they fit. `bytes` is the size of
+    /// the response that began the batch.
     fn add_arrived(&mut self, batch: &mut ChangeBatch, mut bytes: usize, endpoint: &str) {
         let limit = usize::try_from(self.request.limit).ok().filter(|n| *n > 0).unwrap_or(LIMIT_DEFAULT);
         let has_partial = |batch: &ChangeBatch| batch.events.iter().any(|event| event.is_partial);
@@ -235,6 +240,7 @@ impl ChangeWatch {
             let fits = |next: &v1::WatchChangesResponse| {
                 bytes += next.encoded_len();
                 let has_room = batch.events.len() + next.events.len() <= limit && bytes <= MERGED_BYTES_MAX;
+                // A merged batch takes the flags of its last response, so merging would lose `is_consistent`.
                 let hides_mark = batch.is_consistent && !next.is_consistent();
                 !hides_mark && (has_room || batch.events.is_empty() || next.events.is_empty())
             };
@@ -252,6 +258,7 @@ impl ChangeWatch {
         let interval = Duration::from_micros(message.interval_microseconds);
         // After an error, later responses would continue from a position that this one has not reached.
         let batch = self.convert(message, endpoint).inspect_err(|_| self.stream = None)?;
+        // The response was made at most `interval` after the last one, and no later than now.
         let has_waited = !interval.is_zero() && interval < self.made_at.elapsed();
         self.made_at = if has_waited { self.made_at + interval } else { Instant::now() };
         Ok(batch)

@@ -23,7 +23,8 @@ use tower_service::Service;
 #[derive(Clone, Debug)]
 pub struct Channel {
     streams: Arc<CallStreams>,
-    /// For requests of their own. A call on the stream does not pay for this clone.
+    /// A clone of the connection for tonic's generated clients, made at their first request. A call on the
+    /// stream does not pay for it.
     transport: Option<Box<Transport>>,
 }
 
@@ -33,7 +34,7 @@ pub(crate) fn decode<T: Message + Default>(response: Bytes) -> Result<T, Status>
 }
 
 impl Channel {
-    /// It must be created in the runtime of its connection.
+    /// Must be called in the Tokio runtime of the connection.
     pub(crate) fn new(transport: Transport, combines_calls: bool) -> Channel {
         Channel { streams: Arc::new(CallStreams::new(transport, combines_calls)), transport: None }
     }
@@ -64,7 +65,8 @@ impl Channel {
         self.call_singly(path, request, MetadataMap::new()).await
     }
 
-    /// Makes a unary call in a request of its own. Its state is large, and calls on the stream never need it.
+    /// Makes a unary call in a request of its own. The future is boxed because it is large, and calls on the
+    /// stream would otherwise carry its size.
     pub(crate) fn call_singly(
         &self,
         path: &'static str,

@@ -40,7 +40,7 @@ use tonic::Status;
 /// The page size of [`Collection::list`].
 const PAGE_KEYS: u64 = 1000;
 
-/// A named collection of keys, with its own key space.
+/// A named collection of keys, which are separate from all other keys.
 ///
 /// A collection has one revision, which increases with each change. Earlier revisions can be read until they
 /// are compacted.

@@ -25,17 +25,18 @@ use tower_service::Service;
 
 /// How long a step of connecting to a nearby node may take, before another node is tried.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A commit that was given up must not reach its node after the ring has forgotten the fence of its id, which
-/// takes a minute.
+/// How long a socket retransmits unacknowledged data. A commit that was given up must not reach its node
+/// after the ring has forgotten the fence of its id, which takes a minute.
 const RETRANSMIT_MAX: Duration = Duration::from_secs(20);
-/// The same while nothing is known of the path. It covers two lost packets at a round trip of 600 ms.
+/// Like `STEP_TIMEOUT`, while nothing is known of the path. It covers two lost packets at a round trip of
+/// 600 ms.
 pub(crate) const SLOW_STEP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The client's TLS settings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientTlsOptions {
     pub(crate) files: Files,
-    /// Its CAs are trusted besides those of `files`, while it is a credential.
+    /// The client's token. If that is a credential, its CAs are trusted besides those of `files`.
     pub(crate) login: Option<Authorization>,
     /// Replaces `files` and `login`.
     pub(crate) provider: Option<Provider<Result<Credentials, tls::Error>>>,
@@ -126,7 +127,8 @@ pub(crate) struct Connector {
     pub(crate) link: Arc<Link>,
     pub(crate) ring: PinnedRing,
     pub(crate) socket: Arc<SocketState>,
-    /// The addresses of its name that stand for this node; none if any will do.
+    /// Those addresses of the host name that belong to this node. If it is empty, any address of the name
+    /// will do.
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) step_timeout: Duration,
     /// Replaces `step_timeout` for a client's first connection, whose `addresses` have just been looked up.
@@ -138,7 +140,8 @@ impl Connector {
         self.link.allow(self.first_step_timeout.unwrap_or(self.step_timeout))
     }
 
-    /// The addresses to call. One that the name has lost may belong to another service by now.
+    /// The addresses to call. An address that the name has lost may belong to another service by now, so the
+    /// name's present addresses are used instead. A failed lookup keeps the known ones.
     async fn current_addresses(&self, uri: &Uri) -> io::Result<Vec<SocketAddr>> {
         if self.addresses.is_empty() {
             return resolve(uri, self.step_timeout().max(SLOW_STEP_TIMEOUT)).await;
@@ -172,6 +175,7 @@ impl Connector {
             let handshake =
                 tls::connect(config.map_err(io::Error::other)?, host, self.open(&addresses).await?);
             match step("no TLS handshake", self.step_timeout(), handshake).await {
+                // The server speaks no TLS, so a new connection is opened below.
                 Err(e) if self.scheme == Scheme::Either && tls::is_plain(&e) => {}
                 connected => return connected,
             }

@@ -28,6 +28,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 const IDLE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// A node's distance is the quickest of this many calls, one in each refresh.
 const TIMED_CALLS: u32 = 8;
+/// The statuses that every node would answer alike, so that no other is asked.
 const REFUSALS: [Code; 3] = [Code::PermissionDenied, Code::Unauthenticated, Code::Unimplemented];
 
 /// What one node knows about its ring. The leaders are missing if their call has failed.
@@ -151,6 +152,8 @@ impl Client {
         let mut cluster = ClusterClient::new(node.channel().await.ok()?);
         // `Status` has the IDs of both the node and its ring, but would need the permission to monitor.
         let mut answer = timeout(node.answer_timeout(), cluster.members(v1::MembersRequest {})).await.ok()?;
+        // A new pinned node names an unknown ring, so its first call is refused. The refusal names the real
+        // ring.
         if let Err(refusal) = &answer
             && node.learn_ring(refusal)
         {

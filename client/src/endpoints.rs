@@ -39,7 +39,9 @@ pub(crate) struct Endpoints {
 struct Endpoint {
     /// Connects to whichever address answers.
     any: Arc<Node>,
+    /// Whether it is a host name whose addresses become separate nodes.
     is_expanded: bool,
+    /// Only `any`, until a lookup has succeeded.
     nodes: Mutex<Vec<Arc<Node>>>,
     looked_up_at: Mutex<Option<Instant>>,
 }
@@ -76,8 +78,8 @@ impl Endpoints {
         self.given.iter().any(|endpoint| endpoint.is_expanded)
     }
 
-    /// Connects to the first node that answers. Returns the node for calls that must go to the first
-    /// endpoint.
+    /// Connects to the first node that answers, and puts those before it on cooldown. Returns a node of the
+    /// first endpoint, even if another has answered, for the calls that never fail over.
     pub(crate) async fn connect(&self) -> Result<Arc<Node>, Error> {
         let attempts = self.given.iter().map(|endpoint| self.connect_to(endpoint)).collect();
         let connected = net::first_success(STEP_TIMEOUT, attempts).await.map_err(merge)?;
@@ -137,8 +139,8 @@ impl Endpoint {
         is_due
     }
 
-    /// A node gets one address of each family: a dual-stack host is one node, and this machine may reach only
-    /// one family.
+    /// Drops the nodes that have lost an address, and adds nodes for the new addresses. A node gets one
+    /// address of each family: a dual-stack host is one node, and this machine may reach only one family.
     fn update(&self, addresses: &[SocketAddr]) {
         let Some(first) = addresses.first() else { return };
         let mut nodes = self.nodes.lock();

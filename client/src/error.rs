@@ -293,6 +293,9 @@ fn strip_code_and_cause(message: &str, code: &str, cause: &str) -> String {
 }
 
 /// Classifies a gRPC status. `is_read` says that the operation is safe to repeat.
+///
+/// Only a status with a node's error details states the outcome. Any other comes from the transport, a proxy
+/// or another kind of server, and leaves the outcome unknown unless it shows that the request was not run.
 pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAttempt {
     if let Some(info) = status.get_details_error_info().filter(|i| i.domain == ERROR_DOMAIN) {
         let get = |name: &str| info.metadata.get(name).cloned().unwrap_or_default();
@@ -309,7 +312,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
             endpoint: endpoint.to_owned(),
             code,
         });
-        // Another node may be below its connection limit.
+        // These refusals may end with time, or be limited to one node.
         let may_pass = matches!(status.code(), Code::Unavailable)
             || detail.is_any_of(&[errors::NODE_BUSY, errors::TOO_MANY_CONNECTIONS, errors::KEY_LOCKED]);
         return FailedAttempt {
@@ -366,6 +369,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
         status: status.code(),
         endpoint: endpoint.to_owned(),
     });
+    // A proxy or another kind of server has refused the call.
     let is_foreign =
         matches!(status.code(), Code::Unimplemented | Code::PermissionDenied | Code::Unauthenticated);
     if is_foreign {
@@ -386,6 +390,7 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
     FailedAttempt { error: Error::Unknown(detail), is_safe_to_retry: is_read, is_connection: true }
 }
 
+/// Chooses the variant for an error with a code, mostly by its gRPC status.
 fn classify_detail(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error {
     if detail.metadata.get("outcome").is_some_and(|o| o == "unknown") {
         return Error::Unknown(detail);

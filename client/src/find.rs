@@ -163,6 +163,7 @@ impl Client {
         self.find_in("", find).await
     }
 
+    /// An empty `collection` stands for the plain keys.
     pub(crate) async fn find_in(&self, collection: &str, find: &Find) -> Result<FindPage, Error> {
         let request = &v1::FindRequest { collection: collection.to_owned(), ..find.0.clone() };
         let call = |channel| async move { documents(channel).find(request.clone()).await };

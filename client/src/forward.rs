@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Gives this client and `other` some members to fail over to, and returns how many nodes they know.
-    /// Unlike routing, it keeps no connection to them.
+    /// Unlike routing, it keeps no connection to those members.
     ///
     /// A member that is reported as down is kept while there is room, because the node that says so may be
     /// the one that is cut off.
@@ -95,6 +95,7 @@ impl Client {
                 ranked.push(((!is_alive, !is_known(&id, &address), rand::random::<u64>()), id, address));
             }
         }
+        // Live members come first, then the known ones, and otherwise the order is random.
         ranked.sort();
         // From here, an advertised address may lead nowhere, or to another ring.
         let verified = ranked.into_iter().take(LEARNED_MAX).map(|(_, id, address)| async move {

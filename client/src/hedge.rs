@@ -63,6 +63,7 @@ impl Client {
         self.refresh_in_background();
         let begin = Instant::now();
         let deadline = begin + self.0.config.deadline;
+        // The nodes without an attempt in progress, in the order in which they get one.
         let mut idle = self.candidates(target);
         let mut untried = idle.len();
         // The nodes and start times of `running`, oldest first.
@@ -103,6 +104,7 @@ impl Client {
             let failed = match result {
                 Ok(answer) => {
                     node.answered();
+                    // These nodes were asked earlier and have not answered yet.
                     for (overtaken, sent) in busy.iter().take_while(|(n, _)| !Arc::ptr_eq(n, &node)) {
                         overtaken.overdue(*sent);
                     }
@@ -126,6 +128,7 @@ impl Client {
                 Next::Retry | Next::TryOthers => {}
                 Next::GiveUp => return Err(attempts.into_error()),
             }
+            // The backoff begins once every node has had an attempt.
             if untried == 0 {
                 next_start += attempts.next_pause().min(delay);
             }

@@ -42,7 +42,8 @@ pub struct KeyWatch {
     client: Client,
     /// The request that resumes it.
     request: v1::WatchKeysRequest,
-    /// The node from which some initial values have come, while the others have not.
+    /// The address of the node that has sent some of the initial values, until the rest has arrived. The
+    /// watch has no position then, so it cannot resume on another stream.
     listed_at: Option<String>,
     stream: Option<Stream<v1::WatchKeysResponse>>,
     partitions_unreachable: u32,
@@ -189,7 +190,7 @@ pub struct Mirror {
     filter: Option<Filter>,
     watch: Option<KeyWatch>,
     entries: BTreeMap<String, Entry>,
-    /// The listing that will replace them.
+    /// The initial values of a new watch, while they arrive. They replace `entries` once they are complete.
     listed: Option<BTreeMap<String, Entry>>,
     partitions_unreachable: u32,
 }
@@ -217,6 +218,8 @@ impl Mirror {
         }
     }
 
+    /// Starts a watch if there is none, or else handles its next response. Returns the keys whose entries
+    /// have changed, which may be none.
     async fn step(&mut self) -> Result<Vec<String>, Error> {
         let Some(watch) = &mut self.watch else {
             self.watch =

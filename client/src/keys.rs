@@ -27,8 +27,7 @@ use std::time::Duration;
 ///
 /// - `Condition::Version(0)` holds for a missing key;
 /// - a string equals the same bytes;
-/// - a TTL is rounded up to whole seconds;
-/// - an addition or a patch leaves a TTL running, whereas it removes or restarts that of a plain key.
+/// - a TTL is rounded up to whole seconds.
 ///
 /// ```no_run
 /// use client::{Client, Value};
@@ -71,7 +70,8 @@ fn description(item: Item, lease_ttl: Ttl) -> Option<Description> {
     Some(Description { value: item.value?, version: item.changed, ttl })
 }
 
-/// The value has been read by now, so a failure here does not fail the read.
+/// The time that a lease has left. The key's value has been read by now, so a failure here does not fail the
+/// read.
 async fn lease_ttl(collection: &Collection, lease: i64) -> Ttl {
     let request = v1::LeasesRequest { collection: collection.name().to_owned(), lease, ..Default::default() };
     match collection.client.leases(request).await {

@@ -134,6 +134,7 @@ pub struct Builder {
     connections: usize,
     is_routing: bool,
     combines_calls: bool,
+    /// Whether writes get tickets, in case a proxy repeats them.
     expects_proxies: bool,
     ring: pinned_ring::PinnedRing,
     pub(crate) security: ClientTlsOptions,
@@ -327,9 +328,12 @@ struct Inner {
     discovered: RwLock<BTreeMap<String, Arc<Node>>>,
     routes: RwLock<Routes>,
     points: transaction::Points,
+    /// When the last refresh of `discovered` and `routes` began.
     refreshed: RwLock<Option<Instant>>,
     /// Whether a node has refused to name the members at the last refresh.
     is_refused: AtomicBool,
+    /// Where calls without a route start: an index into the endpoints' nodes followed by `discovered`, modulo
+    /// their number.
     cursor: AtomicUsize,
     config: Builder,
     /// The `Authorization` header of each call.
@@ -439,6 +443,8 @@ impl Client {
         Ok(self.run_within(attempt_max, Target::Endpoint, Effect::Read, call).await?.0.into_inner())
     }
 
+    /// A write cannot be repeated after a timeout, so its attempt gets the whole deadline. So does a call
+    /// whose result depends on the node.
     fn attempt_max(&self, target: Target<'_>, effect: Effect) -> Duration {
         let is_brief = target != Target::Endpoint && effect != Effect::Write;
         if is_brief { self.attempt_timeout() } else { self.0.config.deadline }
@@ -452,7 +458,8 @@ impl Client {
         if has_other { self.0.config.deadline / 20 * 11 } else { self.0.config.deadline }
     }
 
-    /// When an attempt at `node` is abandoned that was `sent` with time `until`.
+    /// When an attempt at `node` is abandoned. It was sent at `sent` and would end at `until`, but a transfer
+    /// in progress may postpone that.
     fn deadline_at(&self, node: &Node, sent: Instant, until: Instant) -> Instant {
         if self.0.config.waits_for_transfers { node.link().postpone(sent, until) } else { until }
     }

@@ -1,5 +1,5 @@
-//! The ID of the ring that an agent or a discovered member names in its calls, so that no other ring serves
-//! them.
+//! The ID of the ring that calls name in a header, so that no other ring serves them. All calls of an agent
+//! do that, and any client's calls to a discovered member.
 
 use ring::RingId;
 use std::sync::Arc;

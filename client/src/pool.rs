@@ -1,4 +1,8 @@
 //! A node and the connections to it.
+//!
+//! A node that has failed a call is on *cooldown*: other nodes are tried first for a while. A node has
+//! *stalled* if it is connected but does not serve, which also moves its watches away. A node is *confirmed*
+//! once a readiness check has allowed writes to it.
 
 pub(crate) mod probe;
 
@@ -46,6 +50,7 @@ struct ConnectionOptions {
 pub(crate) struct Node {
     pub(crate) address: String,
     channels: Mutex<Vec<Channel>>,
+    /// Counts the uses of `channels`, which take turns.
     next: AtomicUsize,
     cooldown_until: Mutex<Option<Instant>>,
     /// Held while connecting, so that concurrent callers share the new connections.
@@ -186,7 +191,7 @@ impl Node {
         self.is_confirmed.store(false, Ordering::Relaxed);
     }
 
-    /// It is connected but does not serve, so its watches should move to another node.
+    /// Records that the node is connected but does not serve, so that its watches move to another node.
     pub(crate) fn stall(&self) {
         self.start_cooldown();
         self.stalls.send_replace(());
@@ -210,7 +215,7 @@ impl Node {
         self.stalls.subscribe()
     }
 
-    /// Has the node probed for as long as the result is kept.
+    /// Checks the node's health periodically, for as long as the result is kept.
     pub(crate) fn probe(self: &Arc<Node>) -> Arc<Probe> {
         let mut shared = self.probe.lock();
         shared.upgrade().unwrap_or_else(|| {
@@ -283,8 +288,8 @@ impl Node {
         channels.get(i.checked_rem(channels.len()).unwrap_or(0)).cloned()
     }
 
-    /// An `async fn` is compiled again in each crate that awaits it, and this one contains the whole HTTP/2
-    /// client.
+    /// Opens the node's connections. The future is boxed, because an `async fn` is compiled again in each
+    /// crate that awaits it, and this one contains the whole HTTP/2 client.
     pub(crate) fn connect(
         &self,
         first_step_timeout: Option<Duration>,
@@ -336,7 +341,8 @@ impl Node {
             let error = self.cannot_connect("its address has passed to another ring".to_owned());
             return FailedAttempt { error, is_safe_to_retry: true, is_connection: true };
         }
-        // The excluded errors can also occur mid-call, when the outcome is unknown.
+        // The other TLS errors prove that the call was not run. These two can also occur mid-call, when the
+        // outcome is unknown.
         let is_refused = |p: &tls::Error| !matches!(p, tls::Error::NoTls | tls::Error::Other(_));
         // Only transport errors have a source; a status sent by the server has none.
         let broke = status.source().is_some();

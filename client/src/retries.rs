@@ -2,6 +2,10 @@
 //! follows.
 //!
 //! Nothing here depends on the call's types, so it is compiled once for all calls.
+//!
+//! Near the deadline, an attempt of a write may be cut off before the node can refuse it. That would turn
+//! "not applied" into "outcome unknown". So the time that earlier refusals took decides whether another
+//! attempt is made.
 
 use crate::Client;
 use crate::attempts::{Attempts, Effect, Next};
@@ -32,10 +36,12 @@ pub(crate) struct Retries<'a> {
     deadline: Instant,
     /// The timeout of an attempt. It doubles when every endpoint has been too slow.
     attempt_max: Duration,
+    /// The number of the current attempt, from 0.
     attempt: usize,
     timeouts: usize,
     /// The number of configured endpoints when the latest attempt began.
     endpoints: usize,
+    /// The failures so far, and the backoff.
     attempts: Attempts<'a>,
     /// How long a node took to answer that there is no quorum.
     refusal_took: Option<Duration>,
@@ -87,7 +93,8 @@ impl<'a> Retries<'a> {
             };
             let channel = self.connect(&node).await;
             let sending = Sending { node, sent: Instant::now(), token: self.attempts.token() };
-            // The deadline would cut off the next such answer, and leave the outcome unknown.
+            // The deadline would cut off another answer that the node is not ready, and leave the outcome
+            // unknown.
             let is_late = self.not_ready_took.is_some_and(|took| sending.sent + 2 * took >= self.deadline);
             if self.effect != Effect::Read && is_late {
                 return Err(self.attempts.into_error());
@@ -113,7 +120,7 @@ impl<'a> Retries<'a> {
     async fn connect(&mut self, node: &Arc<Node>) -> Result<Channel, Error> {
         self.endpoints = self.client.0.endpoints.count();
         let channel = node.channel().await?;
-        // Another refusal would come too late, and "not applied" would become "outcome unknown".
+        // Another answer that there is no quorum would come too late, so only a ready node gets the call.
         let is_late = self.refusal_took.is_some_and(|took| Instant::now() + took >= self.deadline);
         if self.effect != Effect::Read && is_late {
             node.confirm_again(channel).await
@@ -152,6 +159,7 @@ impl<'a> Retries<'a> {
         };
         let is_at_endpoint =
             self.client.0.endpoints.nodes().iter().any(|endpoint| Arc::ptr_eq(endpoint, &sending.node));
+        // The failure of a routed attempt says nothing about the node at the cursor.
         let is_routed = self.attempt == 0 && !is_at_endpoint;
         if !is_routed {
             self.client.0.cursor.fetch_add(1, Ordering::Relaxed);

@@ -23,8 +23,8 @@ const READS_PER_TURN: usize = 128;
 pub(crate) enum Target<'a> {
     /// The leader of this key or collection, or else a near member.
     Leader(&'a str),
-    /// For a read of this plain key: the same, unless one node leads all partitions and the others can
-    /// relieve it.
+    /// For a read of this plain key. It is like `Leader`, unless one node leads all partitions. The nodes
+    /// that the ring names as readers then take turns.
     Reader(&'a str),
     /// Any of the nearest members.
     Near,

@@ -1,10 +1,12 @@
-//! Writes that go in a request of their own, which a proxy may repeat. Each has a ticket, unless it is a
-//! commit.
+//! Writes that go in a request of their own instead of a stream of calls, so that a proxy may repeat them.
+//! Each has a ticket, by which the ring runs at most one of its sendings. A commit needs none, because it has
+//! its own ID.
 //!
 //! Invariants:
-//! 1. A ticket is replaced only after the response of the sending that has used it.
-//! 2. Any other refusal for a node's state, its load or the login speaks for one sending, so it leaves the
-//!    outcome unknown.
+//! 1. A ticket is replaced only after a response says that its sending has used the ticket. Such a response
+//!    holds for all sendings.
+//! 2. Any other refusal because of a node's state, its load or the login speaks for only one sending, so it
+//!    leaves the outcome unknown.
 //!
 //! Source: `docs/design/commits.md`.
 
@@ -27,6 +29,7 @@ use tonic::{Code, Status};
 
 /// What the sendings of a write have in common.
 struct Sendings {
+    /// The random part of the ticket.
     id: [u8; 16],
     /// A refusal may have answered a proxy's repetition of a sending that was applied.
     may_be_applied: bool,
@@ -76,8 +79,8 @@ impl Client {
             };
             let result = self.run_since(begin, attempt_max, target, Effect::Write, call).await;
             result.map_err(|error| {
-                // A restored ring would refuse the other points too. A login that has ended fails the next
-                // read of one.
+                // A restored ring would refuse the other cached points too. After a login has ended, the next
+                // write has to read a point, and so fails before it is sent, as "not applied".
                 if error.has_code(errors::COMMIT_UNKNOWN) || error.is_unauthenticated() {
                     self.0.points.clear();
                 }

@@ -51,6 +51,7 @@ impl Client {
         self.open_snapshot(u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1)).await
     }
 
+    /// A TTL of 0 stands for the ring's default.
     async fn open_snapshot(&self, ttl_seconds: u32) -> Result<Snapshot, Error> {
         let call = |c| async move { snapshots(c).open(v1::OpenSnapshotRequest { ttl_seconds }).await };
         let (answer, _) = self.run(Target::Near, true, call).await?;

@@ -31,6 +31,7 @@ pub(crate) struct Stream<T> {
     node: Arc<Node>,
     last_message: Instant,
     stalls: watch::Receiver<()>,
+    /// Keeps the node's health checks running, if there is another node to move to.
     _probe: Option<Arc<Probe>>,
 }
 
@@ -62,8 +63,8 @@ impl<T> Stream<T> {
         &self.node.address
     }
 
-    /// The next message and its node. If the stream has ended and another may be opened, it empties `slot`.
-    /// Cancel safe.
+    /// Returns the next message and its node. It returns `None` and empties `slot` if the stream has ended
+    /// and the caller should open another. Cancel safe.
     pub(crate) async fn next(
         slot: &mut Option<Stream<T>>,
         client: &Client,
@@ -117,7 +118,8 @@ impl<T> Stream<T> {
     }
 }
 
-/// It has the code of a compacted revision, which callers already handle by reading the keys again.
+/// The error of a watch that may have missed changes. It has the code of a compacted revision, which callers
+/// already handle by reading the keys again.
 pub(crate) fn cannot_continue(endpoint: &str, reason: &str, cause: String, fix: &str) -> Error {
     Error::Rejected(Box::new(Detail {
         code: errors::REVISION_COMPACTED.code.into(),

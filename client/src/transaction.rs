@@ -1,6 +1,7 @@
 //! Optimistic transactions on plain keys and one collection, written as closures or as lists of operations.
 //!
-//! `holding` has the loop that retries all of them, and `commit` the function that commits all of them.
+//! `holding` has the loop that retries a transaction. Each pass is a `run`, which keeps its plain keys in
+//! `plain` and its collection's keys in `items`. At its end, the run hands a `draft` to `commit`.
 
 mod commit;
 mod draft;

@@ -1,5 +1,5 @@
-//! A connection that adds the `Authorization` header to each request, and for an agent or a discovered member
-//! the ID of its ring.
+//! A connection that adds the `Authorization` header to each request, and the ID of the pinned ring if there
+//! is one.
 
 use crate::authorization::Authorization;
 use crate::connector::socket_state::SocketState;

@@ -58,7 +58,7 @@ impl Client {
         Ok((decoded(response, &node)?, node))
     }
 
-    /// The retries are compiled once for all types.
+    /// Takes and returns bytes, so that the retries are compiled once for all types.
     fn call_encoded<'a>(
         &'a self,
         target: Target<'a>,
@@ -106,6 +106,8 @@ impl Client {
     pub(crate) async fn write_encoded(&self, write: Write<'_>) -> Result<(Bytes, Arc<Node>), Error> {
         let Write { path, request, target, attempt_max, .. } = write;
         let begin = Instant::now();
+        // A proxy cannot repeat a call on the stream, so it needs no ticket. `None` means that no stream took
+        // it.
         if self.0.config.combines_calls && methods::properties(path).shares_stream {
             let call = |channel: Channel| async move { channel.streams().call(path, request, true).await };
             if let (Some(response), node) =

@@ -1,4 +1,4 @@
-//! A lease that is renewed for as long as its guard lives.
+//! A lease that is renewed for as long as its [`Lease`] lives.
 //!
 //! Invariants:
 //! 1. The ring does not expire the lease before [`Lease::expires_at`]. That time counts from when the last
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Renewals per TTL. Most of the TTL is then left for a failover, and for the holder to stop its work.
 const RENEWALS_PER_TTL: u32 = 5;
-/// A call goes to one more node after a tenth of the TTL, or after this if that is shorter.
+/// A call about the lease is hedged after a tenth of the TTL, but after this time at the latest.
 const HEDGE_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The pause after a renewal that failed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -151,6 +151,7 @@ async fn keep_alive(collection: Collection, lease: i64, ttl: Duration, state: wa
         let expires_at = state.borrow().expires_at;
         sleep_until(expires_at - (ttl - ttl / RENEWALS_PER_TTL)).await;
         match timeout_at(expires_at, collection.run_as(Effect::of(RENEW), &renew)).await {
+            // `is_lost` may have reported the loss already, so even a success comes too late (invariant 2).
             _ if Instant::now() >= expires_at => break,
             Ok(Ok((sent, _))) => state.send_modify(|state| state.expires_at = sent + ttl),
             Ok(Err(Error::NotFound(_))) | Err(_) => break,

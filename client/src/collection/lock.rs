@@ -27,6 +27,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 struct QueueEntry {
     lease: Lease,
     key: String,
+    /// The revision that created `key`.
     revision: u64,
 }
 
@@ -62,7 +63,8 @@ pub struct Blocker {
 }
 
 impl Blocker {
-    /// The oldest of these keys that is data, or else the holder's.
+    /// Chooses what to report among the keys that are older than a waiter's: the oldest that is data, or else
+    /// the holder's. A key counts as data unless its name ends in the ID of its lease.
     fn among(name: &str, older: &[Item]) -> Option<Blocker> {
         let is_entry =
             |item: &Item| item.lease != 0 && item.key.ends_with(&format!("{:x}", item.lease.unsigned_abs()));
@@ -268,6 +270,7 @@ async fn wait_until_first(
             }
             queue.items.retain(|i| i.created < place.revision);
             let blocker = Blocker::among(name, &queue.items);
+            // Only the key just ahead is watched, so that a release wakes one waiter.
             if let (Some(blocker), Some(next)) = (&blocker, queue.items.iter().max_by_key(|i| i.created))
                 && !time_left().is_zero()
             {

@@ -36,8 +36,8 @@ impl Collection {
         self.execute(request, 1, effect).await?.0.pop().expect("each operation has a result")
     }
 
-    /// Calls `Execute` for this collection. Returns its `results`, of which there must be so many, and the
-    /// rest of the response.
+    /// Calls `Execute` for this collection. Returns the decoded results and the rest of the response.
+    /// `results` is the number of results that the response must have.
     pub(crate) async fn execute(
         &self,
         request: v1::ExecuteRequest,

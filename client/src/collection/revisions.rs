@@ -1,8 +1,9 @@
 //! Lists the latest revisions of a collection.
 //!
-//! The leader summarizes them. Until the ring is at feature level 8, the client does that with watches. Those
-//! replay the history only forwards, so it is read in windows, each of which ends where the previous one
-//! began and is several times as wide.
+//! The leader summarizes the revisions. Until the ring is at feature level 8, the client does that itself,
+//! with watches. A watch replays the history only forwards, so the client reads it in windows of revisions,
+//! newest window first, each wider than the last. For 10 revisions up to 1000, the windows are 990 to 1000,
+//! 902 to 989, and so on.
 //!
 //! Invariant: memory depends on the limit and on the largest revision, but not on the length of the history.
 
@@ -83,6 +84,7 @@ impl Collection {
             found.revisions.truncate(limit);
             found.is_more = true;
         }
+        // Revision 1 is the empty collection, so a history that starts at 2 lacks nothing.
         if found.is_more || found.compacted <= 2 {
             found.compacted = 0;
         } else {
@@ -142,8 +144,9 @@ impl Collection {
     ) -> Result<Revisions, Error> {
         let wanted = limit.saturating_add(1);
         let first_key = |span| self.range(Range::of(span).keys_only().limit(1));
-        // A watch of all keys learns from its next event that a window has ended. Any other may have to wait
-        // for a progress notification, and so reads only one window.
+        // A watch of all keys learns from its next event that a window has ended. A user who may read only
+        // the prefix has to watch that instead. Such a watch may have to wait for a progress notification, so
+        // it reads the whole history as one window.
         let (span, now, mut width) = match first_key(Span::all()).await {
             Err(e) if e.detail().is_some_and(|d| d.status == Code::PermissionDenied) => {
                 (Span::prefix(prefix), first_key(Span::prefix(prefix)).await?.revision, u64::MAX)
@@ -161,6 +164,7 @@ impl Collection {
                     found.revisions.extend(window.into_iter().rev());
                     (last, width) = (first - 1, width.saturating_mul(WINDOW_GROWTH));
                 }
+                // The window begins in compacted history, so it is read again from where the history starts.
                 Err(e) => found.compacted = history_start(&e).filter(|start| *start > first).ok_or(e)?,
             }
         }

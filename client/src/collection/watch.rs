@@ -41,9 +41,9 @@ pub struct Watch {
     span: Span,
     filter: Option<Filter>,
     shows_before: bool,
-    /// The first revision that has not been delivered.
+    /// The first revision that has not been delivered. Before the first stream, 0 stands for the present.
     next: u64,
-    /// A revision that the collection is known to have reached.
+    /// A revision that the collection is known to have reached, or 0 before the first stream.
     reached: u64,
     /// The ring that these revisions belong to.
     ring: Option<RingId>,

@@ -1,4 +1,6 @@
-//! What a stream of calls has to know about its connection, and the HTTP/2 library does not tell.
+//! The two facts about a connection that a stream of calls needs, and that the HTTP/2 library does not tell:
+//! the socket's local address, by which the node detects a proxy, and the arrival of a GOAWAY frame, by which
+//! the server asks the client to leave the connection.
 
 use http::HeaderValue;
 use parking_lot::Mutex;

@@ -1,5 +1,8 @@
 //! Chooses the node for requests that cannot be hedged: writes, and reads that wait for minutes.
 //!
+//! The agent sends all such requests to one node, the *choice*. A *search* makes the next choice: it checks
+//! the health of the current node first, and then that of the others.
+//!
 //! Invariants:
 //! 1. A node that was chosen as ready has passed a health check within the last second. Without requests,
 //!    nothing is checked.
@@ -32,9 +35,9 @@ const NEXT_NODE_DELAY: Duration = Duration::from_millis(100);
 /// Why a request has no response.
 #[derive(Debug)]
 pub enum SendError {
-    /// The node has certainly not processed it.
+    /// The node has certainly not processed the request.
     NotSent(Error),
-    /// It may have.
+    /// The node may have processed it.
     Lost(Error),
 }
 
@@ -100,7 +103,8 @@ impl Gateways {
     pub async fn choose(self: &Arc<Gateways>) -> Result<Gateway, Error> {
         let (choice, valid_until) = self.choice.lock().clone();
         let Some(overdue) = Instant::now().checked_duration_since(valid_until) else { return choice };
-        // Without a quorum, each search waits for the nodes that are gone. That must not delay stale reads.
+        // Without a quorum, each search waits for the nodes that are gone. That must not delay stale reads,
+        // so a recent choice that is not ready stays in use during the search.
         if overdue < 2 * CHECK_TIMEOUT && choice.as_ref().is_ok_and(|gateway| !gateway.is_ready) {
             self.start_search();
             return choice;
@@ -153,6 +157,7 @@ impl Gateways {
                 Err(more) => failures.extend(more),
             }
         }
+        // No node is ready. The first that has answered is chosen, which keeps the current one (invariant 2).
         let unready = failures.iter().flatten().next().cloned();
         unready.ok_or_else(|| crate::endpoints::merge(failures.into_iter().filter_map(Result::err).collect()))
     }

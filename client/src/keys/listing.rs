@@ -52,6 +52,7 @@ impl<'a> Listing<'a> {
 
     /// The request for the first page. `collection` is empty for the plain keys.
     pub(super) fn request(&self, collection: &str) -> v1::PageRequest {
+        // In a collection, an explicit revision takes precedence over the snapshot.
         let snapshot = if collection.is_empty() || self.revision == 0 { self.snapshot } else { None };
         v1::PageRequest {
             collection: collection.to_owned(),

@@ -65,7 +65,7 @@ pub struct Pages<'a> {
     /// In a stale or partial read of plain keys, the number of partitions that could not be read. Their keys
     /// are missing.
     pub partitions_missing: u32,
-    /// The numbers of those partitions.
+    /// Which partitions those are.
     pub missing_partitions: BTreeSet<u32>,
     /// In a partial read, the keys that are left out because a transaction has locked them, and its outcome
     /// could not be learned.
@@ -166,7 +166,8 @@ impl Keys {
             Some(_) => client.hedge(hedge_delay, Retry::UntilResponse, target, Effect::Read, call).await?,
             None => client.run(target, true, call).await?,
         };
-        // A current and whole page is also a valid answer to a stale or partial read.
+        // A node of 0.9 ignores these options. It also ignores `stale` and `partial`, but its current and
+        // whole page is a valid answer to those.
         if !page.confirms_options
             && (request.usage || !request.before.is_empty() || !request.order_by.is_empty())
         {

@@ -1,4 +1,7 @@
 //! Deletes the keys with a prefix, however many there are.
+//!
+//! Plain keys are listed, and deleted in batches. A collection's keys are deleted with one edit. If that is
+//! too large, they are deleted in *parts*: consecutive spans, each in a revision of its own.
 
 use super::{Keys, Kind, Listed, Listing, Pages};
 use crate::{Client, Collection, Condition, Edit, EditOutcome, Error, Operation, Span};
@@ -81,7 +84,8 @@ async fn delete_items(
         else {
             return Ok(());
         };
-        // A key that is not UTF-8 arrives altered, so no span can end at it.
+        // A key that is not UTF-8 arrives altered, so no span can end at it. All that is left is to delete
+        // the rest at once, which has already been refused if this is the first part.
         if last.contains(char::REPLACEMENT_CHARACTER) {
             return if after.is_empty() {
                 Err(refusal)
@@ -89,14 +93,16 @@ async fn delete_items(
                 delete_span(collection, Span::prefix(prefix), done).await
             };
         }
-        // Consul's records extend their key by a zero byte, and are not listed.
+        // The span ends just after `last`. It includes the hidden records of Consul's API, whose keys are
+        // `last` followed by a zero byte.
         let to = format!("{last}\u{1}");
         delete_span(collection, Span::from_to(&from, &to), done).await?;
         (from, after) = (to, last);
     }
 }
 
-/// Lists the keys of the next revision. Returns the last that has arrived unaltered, or else any of them.
+/// Lists the keys of the next part. Returns the last that has arrived unaltered, or else any of them. `None`
+/// means that no keys are left.
 async fn last_of_part(mut pages: Pages<'_>) -> Result<Option<String>, Error> {
     let (mut last, mut keys, mut bytes) = (None, 0, 0);
     while keys < PART_KEYS

@@ -32,7 +32,7 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 /// A response, and the endpoint that sent it.
 type Response = (v1::CommitResponse, String);
 
-/// Succeeds if the commit was applied. Returns the results of its further operations, unless they were lost.
+/// Succeeds if the commit was applied. Returns the results of `draft.operations`, unless they were lost.
 pub(super) async fn commit(mut draft: Draft<'_>, turn: &mut Turn) -> Result<Option<Answers>, Failure> {
     let mut request = request(&mut draft);
     turn.commit_bytes = request.encoded_len();
@@ -40,7 +40,7 @@ pub(super) async fn commit(mut draft: Draft<'_>, turn: &mut Turn) -> Result<Opti
     let sent = Instant::now();
     let (mut response, endpoint) =
         send(&draft, &request).await.map_err(|error| without_verdict(&draft, error))?;
-    // If the log has stood for the point, the next one belongs to an unknown partition.
+    // If the node took the point from the log, the client does not know the partition of the next point.
     if !request.point.is_empty()
         && let Some(next) = response.next_point.take()
     {
@@ -65,7 +65,8 @@ fn request(draft: &mut Draft<'_>) -> v1::CommitRequest {
     request
 }
 
-/// Returns an empty point if the log stands for it.
+/// Returns the point of the run's reservation if that is still usable, and otherwise a recent one. An empty
+/// point tells the node to take it from the transaction log.
 async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Bytes, Error> {
     let (decider, wire_bytes) = (draft.decider(), turn.commit_bytes);
     if let Some(reservation) = turn.reservation.take() {
@@ -111,6 +112,8 @@ async fn call(client: &Client, target: Target<'_>, request: &v1::CommitRequest) 
     Ok((response, node.address.clone()))
 }
 
+/// The failure of a commit that got no response. A run without writes has no effect, so its outcome is never
+/// unknown, and it can run again with a new point.
 fn without_verdict(draft: &Draft<'_>, error: Error) -> Failure {
     let is_point_refused = error.has_code(errors::COMMIT_UNKNOWN);
     if is_point_refused {
@@ -131,6 +134,7 @@ fn verdict(
     endpoint: &str,
 ) -> Result<Option<Answers>, Error> {
     if response.committed {
+        // The commit was applied, so unusable results count as lost instead of failing it.
         let answers = decode_results(response.results, draft.operations.len(), endpoint);
         return Ok(answers.ok().filter(|answers| check_answers(draft.operations, answers).is_ok()));
     }

@@ -13,7 +13,7 @@ use proto::v1::guard::Kind;
 /// the ID of a lease in the transaction's collection. It does not keep the lock or lease alive.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Guard {
-    /// A bare ID names none.
+    /// `None` for a bare lease ID, which belongs to the transaction's collection.
     pub(super) collection: Option<String>,
     kind: Kind,
 }

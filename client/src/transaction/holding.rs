@@ -69,6 +69,7 @@ impl Holding {
         self.read_together(gets).await?.into_iter().map(entry_of).collect()
     }
 
+    /// Runs gets as a transaction. Plain keys without guards are read from one state, which needs no commit.
     async fn read_together(&self, gets: &[Operation]) -> Result<Answers, Error> {
         let together = self.guards.is_empty() && gets.iter().all(|get| get.collection.is_none());
         let expected = Expected { plain: Prefetch { together, ..Prefetch::default() }, items: None };
@@ -101,6 +102,7 @@ impl Holding {
                 Err(Failure::Run(error)) => retries.back_off(error).await?,
             }
             if !was_queued {
+                // The next run's turn is sized by the time of this one.
                 if !run.is_mixed_reader() {
                     retries.record_run(began);
                 }

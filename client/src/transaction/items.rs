@@ -1,5 +1,6 @@
-//! What one run of a transaction has done in its collection. The node evaluates the operations, and returns a
-//! log entry for each key.
+//! What one run of a transaction has done in its collection. The node evaluates the operations, and returns
+//! an opaque entry of the transaction log for each key. The client sends those entries back with later calls,
+//! and with the commit. Puts and additions that need no answer wait in `unsent` instead.
 //!
 //! Invariants:
 //! 1. All reads have one revision, which the first one chooses.
@@ -36,14 +37,16 @@ pub(super) struct CollectionPart {
     expected: Option<ExpectedItems>,
     /// The revision of its reads, or 0 before the first.
     revision: u64,
-    /// The latest entry of each key, and the entries without a key.
+    /// The latest entry of each key.
     log: BTreeMap<String, Bytes>,
+    /// The entries without a key, which only the commit needs.
     further_entries: Vec<Bytes>,
     unsent: Unsent,
+    /// The fetched keys, including those that only the last run has needed.
     reads: Reads,
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
-    /// An unsent addition does not count yet.
+    /// The keys that the run has written. An unsent addition does not count yet.
     written: BTreeSet<String>,
     /// The prefixes that were listed or counted.
     prefixes: BTreeSet<String>,
@@ -76,7 +79,8 @@ impl CollectionPart {
         Decider { client: &self.collection.client, name: self.collection.name(), is_collection: true }
     }
 
-    /// Runs operations in order.
+    /// Runs operations in order. Unconditional puts need no call, and gets of unwritten keys are answered
+    /// from `reads`. The node evaluates anything else.
     pub(super) async fn run(&mut self, operations: &[Operation], turn: &mut Turn) -> Result<Answers, Error> {
         let answers = if operations.iter().all(Operation::is_unconditional_put) {
             operations.iter().for_each(|put| self.unsent.put(put));
@@ -85,6 +89,7 @@ impl CollectionPart {
             self.fetch(operations.iter().map(|get| get.key().to_owned()).collect(), turn).await?;
             operations.iter().filter_map(|get| self.reads.get(get.key()).cloned()).collect()
         } else {
+            // This takes the reservation before the call chooses the revision (invariant 2).
             self.fetch(BTreeSet::new(), turn).await?;
             self.send(operations).await?
         };

@@ -31,8 +31,8 @@ pub(super) struct Log {
     encoded: Bytes,
     /// Its calls go to the leader of this key.
     first_key: OnceLock<String>,
-    /// The least key that it has read or written, with the written ones first. A node takes the same for the
-    /// log's point.
+    /// The least key that it has written, or else the least that it has read, for which the flag is set. A
+    /// node takes the log's point from the same key's partition.
     decider: Option<(bool, String)>,
     /// When its first call was sent, and for how long after that it can stand for a point.
     point_lifetime: Option<(Instant, Duration)>,
@@ -55,7 +55,8 @@ impl Log {
         Log::new(&self.client, Retry { place: 0, ..self.retry })
     }
 
-    /// The same for reads that are no snapshot. They reserve nothing, because no commit would end that.
+    /// An empty log for reads that need not be of one state. They reserve nothing, because no commit would
+    /// end the reservation.
     pub(super) fn separate_for_reads(&self) -> Log {
         Log::new(&self.client, Retry::default())
     }
@@ -69,12 +70,13 @@ impl Log {
         self.encoded.clone()
     }
 
-    /// The key whose partition should decide its commit, after whether that key is only read.
+    /// The key whose partition should decide the commit. The flag says that the key is only read, so that
+    /// written keys sort first.
     pub(super) fn decider(&self) -> Option<(bool, &str)> {
         self.decider.as_ref().map(|(is_read, key)| (*is_read, key.as_str()))
     }
 
-    /// Whether a commit of it needs no other point.
+    /// Whether the log's read point is recent enough to serve as the point of its commit.
     pub(super) fn stands_for_point(&self) -> bool {
         self.decider.is_some()
             && self.point_lifetime.is_some_and(|(sent, lifetime)| sent.elapsed() < lifetime)
@@ -187,6 +189,7 @@ fn of_plain_range(error: Error) -> Error {
 /// requested again.
 pub(super) fn keep_reads(reads: &mut Reads, gets: &[Operation], answers: Answers) {
     for (index, (get, answer)) in gets.iter().zip(answers).enumerate() {
+        // The first result is always kept, so that the callers' loops make progress.
         if index == 0 || !answer.as_ref().is_err_and(|e| e.has_code(errors::TOO_MANY_OPERATIONS)) {
             reads.insert(get.key().to_owned(), answer);
         }

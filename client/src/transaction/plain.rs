@@ -1,5 +1,13 @@
 //! What one run of a transaction has done with plain keys, and what it has seen.
 //!
+//! The *log* is the transaction log, which each call sends and gets back extended. Three shortcuts save calls
+//! and bytes. Small puts and additions wait in `unsent`. A retry prefetches the keys of the last run. And
+//! once the log is long, keys are read without it, and read again with it later.
+//!
+//! A run that ends in an error commits nothing, but the error may stem from reads that never held together.
+//! So `validate` reads the keys again, and replays the calls that wrote, to see whether the results are the
+//! same.
+//!
 //! Invariant: every read that the closure has seen is in the log before any write is, and before the commit.
 
 use super::failure::not_committed;
@@ -30,11 +38,13 @@ pub(super) struct Prefetch {
 #[derive(Debug)]
 pub(super) struct PlainPart {
     log: Log,
-    /// The log before its first write, if it has reserved keys or ranges.
+    /// A copy of the log from before its first write, if it has reserved keys or ranges. Committing that copy
+    /// ends the reservations.
     reserving: Option<Log>,
     prefetch: Prefetch,
+    /// The fetched keys, including those that were only prefetched.
     reads: Reads,
-    /// The keys that were read without the log.
+    /// The keys that were read without the log. `complete_log` adds them to it.
     unlogged: Vec<String>,
     /// The keys that were read from one state.
     consistent: BTreeSet<String>,
@@ -42,7 +52,8 @@ pub(super) struct PlainPart {
     used: BTreeSet<String>,
     /// Whether the log has a range.
     has_listed: bool,
-    /// The keys of its writes, which only the log can read. An unsent addition does not count yet.
+    /// The keys that the run has written, which `reads` can no longer answer. An unsent addition does not
+    /// count yet.
     written: BTreeSet<String>,
     unsent: Unsent,
     /// The calls that have written or have read a write, for replaying them.
@@ -66,6 +77,8 @@ impl PlainPart {
         }
     }
 
+    /// Runs operations in order. Gets of unwritten keys are answered from `reads`, and small puts wait for
+    /// the commit. The node evaluates anything else.
     pub(super) async fn run(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         if operations.iter().all(|o| o.is_get() && !self.is_written(o.key())) {
             let keys: BTreeSet<String> = operations.iter().map(|o| o.key().to_owned()).collect();
@@ -78,7 +91,8 @@ impl PlainPart {
             operations.iter().for_each(|put| self.unsent.put(put));
             return Ok(vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]);
         }
-        // Sending an addition would read its key.
+        // The unsent puts go first. An addition goes only if these operations need its key, because sending
+        // it reads that key and so can cause a conflict.
         let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
         let mut needed = self.unsent.select(|key| keys.contains(key) || !self.unsent.has_addition(key));
         needed.retain(|write| must_precede(write, operations));
@@ -106,6 +120,7 @@ impl PlainPart {
     /// Completes the log, and returns the writes that the commit has to carry.
     pub(super) async fn take_for_commit(&mut self) -> Result<Vec<Operation>, Error> {
         self.complete_log().await?;
+        // The commit cannot carry them all. Puts go into the log first, because they read nothing.
         if self.unsent.iter().count() > OPERATIONS_PER_CALL_MAX {
             self.send_unsent(&self.unsent.select(|key| !self.unsent.has_addition(key))).await?;
             let surplus = self.unsent.iter().count().saturating_sub(OPERATIONS_PER_CALL_MAX);
@@ -164,7 +179,7 @@ impl PlainPart {
         self.written.contains(key) || self.unsent.contains(key)
     }
 
-    /// Follows a read with the log, which reserves what it reads in a retry.
+    /// Must follow each read with the log, because in a retry such a read reserves its keys.
     fn note_reservation(&mut self) {
         if self.log.is_retried() && self.calls.is_empty() {
             self.reserving = Some(self.log.clone());
@@ -212,6 +227,7 @@ impl PlainPart {
         Ok(answers)
     }
 
+    /// Reads the keys in `unlogged` again, into the log. Fails with a conflict if one has changed.
     async fn complete_log(&mut self) -> Result<(), Error> {
         let reads = self.log.read(self.unlogged.clone(), false).await?;
         self.check_unchanged(&reads)?;
@@ -225,6 +241,8 @@ impl PlainPart {
             .try_for_each(|(key, now)| self.reads.get(key).map_or(Ok(()), |seen| check_same(seen, now)))
     }
 
+    /// Whether the run's reads have held at one instant without a check: they are of one key, or of one
+    /// state.
     pub(super) fn is_known_consistent(&self) -> bool {
         !self.has_listed && (self.used.len() <= 1 || self.used.is_subset(&self.consistent))
     }
@@ -255,6 +273,7 @@ impl PlainPart {
         }
         let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());
         self.check_unchanged(&log.read(keys, true).await?)?;
+        // Only the first call has read one state.
         if self.used.len() > OPERATIONS_PER_CALL_MAX {
             log.validate().await?;
         }
@@ -278,8 +297,8 @@ impl PlainPart {
         Ok(log)
     }
 
-    /// The result of a write does not tell which version it has read, so the write is tried on the state of
-    /// `log`.
+    /// Runs `calls` again on `log`, and fails with a conflict if a result differs. The result of a write does
+    /// not tell which version it has read, so comparing versions would not do.
     async fn replay(&self, mut log: Log) -> Result<(), Error> {
         for (operations, answers) in &self.calls {
             let replayed = log.execute(operations).await?;

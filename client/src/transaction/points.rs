@@ -33,6 +33,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 enum Sharing {
     Collection(String),
     Partition(PartitionId),
+    /// A plain key whose partition is unknown, because the client has no routes.
     Key(String),
 }
 
@@ -85,7 +86,7 @@ impl<'a> Decider<'a> {
         partition.map_or_else(|| Sharing::Key(self.name.to_owned()), Sharing::Partition)
     }
 
-    /// Caches a point whose request was `sent` then.
+    /// Caches a point. Its lifetime counts from `sent`, when its request was sent.
     pub(super) fn remember(self, point: v1::CommitPoint, sent: Instant) {
         let until = usable_until(&point, sent);
         // The decoded bytes would keep the whole response in memory.

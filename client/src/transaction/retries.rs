@@ -13,9 +13,10 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(3);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Retry {
     pub(super) conflicts: u32,
-    /// The place of the last run in the queues of its keys, or 0.
+    /// The last run's place in the queues for its reserved keys, as a node has named it in a conflict, or 0.
     pub(super) place: u64,
-    /// How long the last run took that was not cut short in a queue. The turn of the next one depends on it.
+    /// How long the last run took, leaving out runs that ended while they waited in a queue. The nodes extend
+    /// the next run's turn accordingly.
     pub(super) last_run_ms: u32,
     /// How long a call may wait for its turn.
     pub(super) wait_ms: u32,
@@ -24,7 +25,7 @@ pub(super) struct Retry {
 pub(super) struct Retries {
     pub(super) deadline: Instant,
     pub(super) next: Retry,
-    /// This is less than the timeout of one attempt.
+    /// The limit on `Retry::wait_ms`. It is less than the timeout of one attempt.
     wait_max: Duration,
 }
 

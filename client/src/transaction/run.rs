@@ -1,5 +1,8 @@
 //! One run of a transaction: its plain keys, its collection and its guards.
 //!
+//! A run is *mixed* if it uses both plain keys and a collection. A transaction that is a list of operations,
+//! not a closure, *stages* them: it leaves them to the commit.
+//!
 //! Invariants:
 //! 1. An operation that would add a second collection sends nothing, and the run can no longer commit.
 //! 2. A run with plain keys and a collection ends with a commit even if it writes nothing, because only that
@@ -41,8 +44,8 @@ pub(super) struct Run {
     turn: Turn,
     /// The operations that the commit runs, in a transaction that is a list of operations.
     staged: Vec<Operation>,
-    /// If those on plain keys have run before: for each operation whether it is in the collection, and their
-    /// results.
+    /// Set if the operations on plain keys have run before the commit. It has the result of `order_of` for
+    /// all operations, and the results of those on plain keys.
     prepared: Option<(Vec<bool>, Answers)>,
     /// The error of an operation that does not fit into this transaction.
     misuse: Option<Error>,
@@ -187,8 +190,8 @@ impl Run {
         self.uses_plain_keys && self.items.is_some()
     }
 
-    /// Whether its commit may wait behind the writes that its own turn delays, so that its time says nothing
-    /// about the client.
+    /// Whether it is mixed and writes nothing. Its commit may then wait behind the writes that its own turn
+    /// delays, so its duration says nothing about the client's speed.
     pub(super) fn is_mixed_reader(&self) -> bool {
         self.is_mixed() && !self.has_writes()
     }
@@ -235,7 +238,8 @@ impl Run {
         let collection = self.items.as_ref().map(|part| CollectionDraft {
             collection: &part.collection,
             guards: &self.guards,
-            // What was held before the reads and still is, was also held at their revision.
+            // The commit only checks the guards. A lock or lease that was held before the reads and still is,
+            // was also held at their revision.
             items: if only_reads_one_kind { Vec::new() } else { part.to_commit(false) },
         });
         let draft = Draft {
@@ -251,7 +255,7 @@ impl Run {
         commit(draft, &mut self.turn).await
     }
 
-    /// The results of all operations that were staged, given those of the commit.
+    /// The results of all operations of a list, given the results that the commit has returned.
     fn staged_answers(&mut self, committed: Option<Answers>) -> Option<Answers> {
         let Some((order, plain)) = self.prepared.take() else { return committed };
         Some(merge(&order, plain, if self.staged.is_empty() { Vec::new() } else { committed? }))
@@ -269,6 +273,8 @@ impl Run {
         Failure::Run(error)
     }
 
+    /// Fails with a conflict unless the run's reads have held at one instant. Reads of both kinds need a
+    /// commit without writes to show that.
     async fn validate(&mut self) -> Result<(), Failure> {
         let Some(part) = self.items.as_ref().filter(|part| part.has_reads() && self.plain.has_reads()) else {
             // The reads of a collection have one revision.

@@ -65,7 +65,8 @@ impl Unsent {
         }
     }
 
-    /// Forgets the additions that `operations` have overwritten. A delete has found the key that they create.
+    /// Forgets the additions that `operations` have overwritten. Such an addition would have created its key,
+    /// so the answer to a delete is corrected to say that the key existed.
     pub(super) fn remove_overwritten(&mut self, operations: &[Operation], answers: &mut Answers) {
         for (operation, answer) in operations.iter().zip(answers) {
             if let Ok(answer) = answer
