@@ -1,4 +1,5 @@
-//! The agent's HTTP port.
+//! The agent's HTTP port. A request about the agent's process goes to `process_routes`, one about the
+//! instances and checks of its host goes to `host_routes`, and any other is forwarded to a node.
 //!
 //! Invariants:
 //! 1. Only Consul's routes are forwarded, and always in the name of this host.
@@ -79,7 +80,7 @@ pub(crate) async fn serve(listener: &TcpListener, sources: &Sources, host: &Arc<
 }
 
 impl Api {
-    /// A failure concerns only this caller, who sees it too.
+    /// Errors are ignored, because they concern only this caller, who sees the connection fail.
     async fn serve_connection(&self, stream: TcpStream, accounts: &Connection) {
         let _ = net::configure(&stream).and_then(|()| platform::set_send_timeout(&stream, TRANSFER_TIMEOUT));
         let service = service_fn(|request| async move {
@@ -151,6 +152,7 @@ impl Api {
             ));
         }
         if is_about_host {
+            // Reserves the memory that parsing the body will take.
             account.hold(Class::Requests, json_scan::measure(request.body(), |_| false).0)?;
             if let Some(decoded) = HostRequest::decode(&request, account) {
                 let call = HostCall::new(&self.host, request, account);

@@ -1,4 +1,4 @@
-//! The zone, as the nodes serve it on their client ports. The agent has no copy of it.
+//! Answers queries for the ring's DNS zone by asking a node over HTTP. The agent has no copy of the zone.
 
 use bytes::Bytes;
 use client::Client;

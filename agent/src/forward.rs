@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 /// The errors after which another node may do better. With each, nothing was applied.
 const NODE_ERRORS: [&Code; 4] =
     [errors::NO_QUORUM, errors::TOO_STALE, errors::NODE_NOT_READY, errors::NODE_STOPPED];
-/// How long a node that is no longer the choice may take to answer a write. One that is cut off refuses it
-/// after 5 s.
+/// How long a write still waits for its node after the agent has chosen another. A node that is cut off
+/// refuses the write after 5 s, which is more useful than an unknown outcome.
 const WRITE_GRACE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The `wait` of a blocking query that names none.
@@ -40,8 +40,11 @@ pub(crate) struct Forwarder {
 
 /// Why an attempt has no response.
 enum Failure {
+    /// The request has reached no node.
     NotSent(String),
+    /// The request may have reached the node.
     Lost(String),
+    /// The agent has no memory for the response.
     OverBudget(Diagnostic),
 }
 
@@ -69,7 +72,7 @@ impl Forwarder {
                 Err(Failure::Lost(cause)) if !is_repeatable => return Err(outcome_unknown(cause)),
                 Err(Failure::Lost(cause) | Failure::NotSent(cause)) => Err(no_node(cause)),
             };
-            // The time for which a query has blocked is no failure.
+            // A blocking query is meant to wait, so that time does not count against `patience`.
             if with_rest_of_wait(&uri, Duration::ZERO).is_some() && began.elapsed() < WAIT_MAX {
                 failing_since += sent.elapsed();
             }
@@ -77,6 +80,7 @@ impl Forwarder {
                 return outcome;
             }
             sleep(RETRY_PAUSE).await;
+            // A node that has refused the request is not asked again, but one that did not respond is.
             match self.wait_for_node(self.gateways.choose_again().await).await {
                 Ok(next) if next != gateway || outcome.is_err() => gateway = next,
                 Ok(_) | Err(_) => return outcome,
@@ -87,7 +91,7 @@ impl Forwarder {
         }
     }
 
-    /// Outlasts a short stall or a restart of all nodes.
+    /// Repeats a failed choice of a node for a while, to outlast a short stall or a restart of all nodes.
     async fn wait_for_node(&self, mut choice: Result<Gateway, Error>) -> Result<Gateway, Error> {
         let began = Instant::now();
         while choice.is_err() && began.elapsed() < self.patience / 2 {
@@ -162,7 +166,8 @@ pub(crate) fn is_outage(result: &Result<Response<Bytes>, Diagnostic>) -> bool {
     }
 }
 
-/// The body of an error ends with a [`Diagnostic`]. What precedes that may quote the request.
+/// Whether a response has one of the `NODE_ERRORS`. The body of an error ends with a [`Diagnostic`], and is
+/// searched from its end, because the text before that may quote the request.
 fn is_node_error(response: &Response<Bytes>) -> bool {
     let code = || {
         let line = str::from_utf8(response.body())
@@ -175,8 +180,8 @@ fn is_node_error(response: &Response<Bytes>) -> bool {
     response.status().is_server_error() && code().is_some_and(|code| NODE_ERRORS.contains(&code))
 }
 
-/// `None` if it is no blocking query. A `wait` that has passed or cannot be read becomes the shortest one,
-/// because 0 means the default.
+/// The URI with `waited` taken off its `wait`, or `None` if it is not a blocking query. A `wait` that has
+/// passed or cannot be read becomes the shortest one, because 0 means the default.
 fn with_rest_of_wait(uri: &Uri, waited: Duration) -> Option<Uri> {
     let (waits, others): (Vec<_>, Vec<_>) =
         uri.query()?.split('&').partition(|pair| pair.starts_with("wait="));

@@ -1,5 +1,5 @@
-//! The host's side of its lease: the heartbeats, which also fetch its records and report the results of its
-//! checks.
+//! The heartbeats that tell the ring that the agent's host is alive (`docs/design/registry.md`). They also
+//! report the results of the host's checks, and their replies bring the ring's records of the host.
 
 use crate::host::{Contact, Host, Presence, RETRY_INTERVAL, jittered};
 use crate::log::Level;
@@ -38,7 +38,8 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
         host.scripts.begin_heartbeat();
         host.registrations.lock().begin_heartbeat();
         let reply = host.send(&heartbeat).await;
-        // What looks like a deregistration at a node may be a write that a salvage has lost.
+        // What looks like a deregistration at a node may be a write that a salvage has lost. A salvage shows
+        // only after the registry's next write, so a second heartbeat asks the node to make one.
         let records = reply.as_ref().ok().and_then(|reply| reply.records.as_ref());
         confirms_history = !confirms_history
             && records.is_some_and(|ring| host.registrations.lock().is_contradicted_by(ring));
@@ -71,6 +72,7 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
 }
 
 fn accept(host: &Host, reply: HeartbeatReply) {
+    // A reply has no checks if nothing has changed since the version that the heartbeat named.
     let Some(checks) = reply.checks else { return };
     let mut registrations = host.current_registrations();
     registrations.ring_checks = checks;
@@ -92,7 +94,8 @@ fn accept(host: &Host, reply: HeartbeatReply) {
         }
     }
     host.contact.send_replace(Contact::Alive);
-    // A new ring does not know yet that the host is in maintenance.
+    // A new ring does not know yet that the host is in maintenance, so it cannot put the host back in service
+    // while the agent's writes are pending.
     if reply.is_out_of_service || !registrations.has_pending() || !registrations.registry.is_out_of_service()
     {
         host.set_in_service(!reply.is_out_of_service);
@@ -105,13 +108,15 @@ fn accept(host: &Host, reply: HeartbeatReply) {
 
 fn note_outcome(host: &Host, reply: &Result<(), Error>) {
     let status = reply.as_ref().err().and_then(client::forward::http_status);
+    // A conflict means that another host has this name. Other errors say nothing about the name.
     if reply.is_ok() || status == Some(StatusCode::CONFLICT) {
         host.is_name_taken.store(reply.is_err(), Ordering::Relaxed);
     }
     if host.is_in_service().borrow().is_none() {
         host.set_in_service(true);
     }
-    // A new ring cannot answer for the host before it has accepted a heartbeat.
+    // A new ring cannot answer for the host before it has accepted a heartbeat, so its refusal counts as an
+    // outage, in which the agent answers.
     let is_new_ring =
         host.registrations.lock().history.map(|history| RingId(history.ring)) != host.own.pinned_ring();
     set_contact(
@@ -136,7 +141,7 @@ pub(crate) fn set_contact(host: &Host, contact: Contact) {
     }
 }
 
-/// What tells one failure from another in the log. The cause would differ with each node.
+/// Identifies a failure, so that it is logged only once. The cause is left out, because it differs by node.
 fn kind_of_failure<T>(result: &Result<T, Error>) -> Option<String> {
     let error = result.as_ref().err()?;
     let answer = error.detail().filter(|_| !matches!(error, Error::Unknown(_)));

@@ -33,9 +33,11 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_WAIT: Duration = Duration::from_secs(2);
 const REPLY_BYTES_MAX: usize = 32 << 20;
 
+/// Whether the agent has announced its host to the ring.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
     Starting,
+    /// A heartbeat with this address was sent, so leaving has to remove the host.
     At(IpAddr),
     Left,
 }
@@ -47,6 +49,7 @@ pub(crate) enum Contact {
     Alive,
     /// The ring works, but does not accept this agent.
     Refused,
+    /// No node with a quorum answers, so the agent answers for its host from its own records.
     Outage,
 }
 
@@ -98,15 +101,17 @@ pub struct Host {
     /// How often the files were asked to be written, and how many of those requests have been served.
     pub(crate) saves_requested: watch::Sender<u64>,
     pub(crate) saves_done: watch::Sender<u64>,
-    /// It is locked while a heartbeat is on its way, so that none follows the last.
+    /// Locked while a heartbeat is on its way, so that none follows the one that removes the host.
     pub(crate) presence: Mutex<Presence>,
     /// Notified under that lock, when a heartbeat has ended.
     pub(crate) has_reported: Notify,
-    /// Callers' changes of the host hold it for reading, so that none outlives the host or overlaps a
-    /// write-back.
+    /// Also serves as a lock. A caller's change of the host holds it for reading, while `leave` and
+    /// `write_back` hold it for writing, so that no change overlaps them.
     pub(crate) has_left: RwLock<bool>,
     is_in_service: watch::Sender<Option<bool>>,
+    /// The client with the agent's credentials.
     pub(crate) own: Client,
+    /// The client without credentials, for requests that carry a caller's token.
     pub(crate) for_callers: Client,
     pub(crate) checks: HostChecks,
     pub(crate) contact: watch::Sender<Contact>,
@@ -215,8 +220,8 @@ impl Host {
         })
     }
 
-    /// Waits for a new heartbeat, which records that the checks registered so far are local. Only this
-    /// process can prove that.
+    /// Waits for a new heartbeat, by which the ring marks the checks registered so far as local: registered
+    /// through this agent. The proof is this process's `secret`, which a restart would lose.
     pub(crate) async fn confirm_checks(&self) {
         let reported = async {
             let presence = self.presence.lock().await;
@@ -290,6 +295,7 @@ impl Host {
         self.has_changed.notify_one();
     }
 
+    /// Wakes `saver`, and returns the number that `saves_done` has once this request is served.
     pub(crate) fn request_save(&self) -> u64 {
         self.saves_requested.send_modify(|count| *count += 1);
         *self.saves_requested.borrow()

@@ -1,4 +1,5 @@
-//! Consul's routes about the instances and checks of the agent's host.
+//! Consul's routes about the instances and checks of the agent's host. Either the ring answers such a
+//! request, or the agent does from its own `registrations`, and later writes the change to the ring.
 //!
 //! Invariants:
 //! 1. While the ring answers and has all registrations, it decides. A write is then in the catalog when it is
@@ -70,8 +71,9 @@ impl<'a> HostCall<'a> {
         self.host.permissions.caller(&self.authorization).await
     }
 
-    /// Forwards the request, unless the ring `is_behind` the agent, fails, or has not answered when
-    /// `patience` ends.
+    /// Decides who answers. The agent does if the ring `is_behind` (lacks pending registrations), fails, or
+    /// has not answered when `patience` ends. A caller whom the agent may not answer is always left to the
+    /// ring.
     async fn choose(&self, is_behind: bool, patience: impl Future<Output = ()>) -> Responder {
         let is_known = || self.host.permissions.get(&self.authorization).is_some();
         if (is_behind || self.host.contact() == Contact::Outage)

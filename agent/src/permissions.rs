@@ -1,4 +1,5 @@
-//! What the agent's callers may do with services, as a node has last said. The agent knows no users.
+//! A cache of what the agent's callers may do with services, as a node has last reported it. The agent knows
+//! no users, and needs this to authorize callers during an outage.
 //!
 //! Invariants:
 //! 1. A node is asked with the caller's credentials alone.
@@ -25,7 +26,7 @@ const CALLERS_MAX: usize = 1024;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Older permissions are read again when they are used.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// How long a known caller waits for that.
+/// How long a request waits for such a new reading, before the older permissions are used.
 const REFRESH_WAIT: Duration = Duration::from_millis(250);
 
 struct Seen {
@@ -83,6 +84,7 @@ impl Permissions {
         }
     }
 
+    /// Reads a caller's permissions from a node into the cache. `None` if no usable response came.
     async fn ask(&self, authorization: &str) -> Option<()> {
         let request = question(authorization)?;
         let response = self.forwarder.forward(request, &Account::of_node(&self.budget)).await.ok()?;
@@ -129,12 +131,13 @@ impl Permissions {
     pub(crate) async fn observe(self: &Arc<Self>, authorization: &str, status: StatusCode) {
         let is_known =
             self.seen.lock().get_mut(authorization).map(|seen| seen.used_at = Instant::now()).is_some();
+        // Asks about a known caller who was refused, and about an unknown one who was not.
         if is_known == (status == StatusCode::FORBIDDEN) {
             self.ask_briefly(authorization, AGE_MAX).await;
         }
     }
 
-    /// An answer that takes longer than `wait` counts for later requests.
+    /// Waits at most `wait` for a node's answer. A later answer still updates the cache.
     async fn ask_briefly(self: &Arc<Self>, authorization: &str, wait: Duration) {
         let (this, authorization) = (Arc::clone(self), authorization.to_owned());
         let _ = timeout(wait, tokio::spawn(async move { this.ask(&authorization).await })).await;

@@ -1,10 +1,13 @@
 //! What callers have registered through this agent, and how far the ring has it (`docs/design/registry.md`).
 //! It has no IO.
 //!
+//! An *entry* is a caller's last write of one instance, check or TTL state. It is *pending* until the ring
+//! has accepted it. A *history* is a period in which the ring has lost no write.
+//!
 //! Invariants:
 //! 1. An entry comes only from a caller's request, and is written to the ring only with that caller's
 //!    credentials.
-//! 2. Within one [`RegistryHistory`] the ring decides about every entry that is not pending, so a
+//! 2. Within one [`RegistryHistory`], the ring's records prevail over every entry that is not pending, so a
 //!    deregistration at a node lasts.
 //! 3. In a new history all entries are pending, including deregistrations, which a backup may not have.
 //! 4. The reply to a heartbeat says nothing about an entry that has changed since that heartbeat was sent.
@@ -42,7 +45,7 @@ pub(crate) struct Entry {
     is_pending: bool,
     #[serde(skip, default = "Instant::now")]
     written_at: Instant,
-    /// The number of heartbeats that were sent before the ring accepted it.
+    /// `heartbeats_sent` when the entry last changed. While the two are equal, invariant 4 applies.
     #[serde(skip)]
     heartbeats_before: u64,
     /// When it is sent again after a failure.
@@ -69,7 +72,8 @@ pub(crate) struct Registrations {
     /// The checks that the ring has last told the agent to run.
     pub(crate) ring_checks: Vec<HostCheck>,
     heartbeats_sent: u64,
-    /// When the last outage was noticed. Until then, the updates of TTL checks may have waited for the ring.
+    /// When the last outage was noticed. The agent counts TTLs from no earlier than this, because their
+    /// updates may have been waiting for the ring until then.
     pub(crate) outage_began: Instant,
     /// Whether the state file is out of date.
     pub(crate) is_unsaved: bool,
@@ -172,6 +176,7 @@ impl Registrations {
         }
     }
 
+    /// Drops the TTL states of removed checks, and the oldest deregistrations beyond `REMOVALS_MAX`.
     fn forget_obsolete(&mut self) {
         self.entries
             .retain(|subject, _| !matches!(subject, Subject::TtlState(_)) || self.registry.contains(subject));
@@ -222,7 +227,7 @@ impl Registrations {
             })
     }
 
-    /// Takes the records in the reply to that heartbeat. Returns whether they are from a new history.
+    /// Adopts the records in the reply to the last heartbeat. Returns whether they are from a new history.
     pub(crate) fn merge(&mut self, ring: Option<&HostRecords>) -> bool {
         let before = core::mem::replace(&mut self.history, ring.map(|ring| ring.history));
         self.is_unsaved |= before != self.history;
@@ -243,6 +248,7 @@ impl Registrations {
             }
             let exists = self.registry.contains(subject);
             let was_registered_elsewhere = exists && entry.definition.is_none();
+            // It was deregistered. That is left to write only if the ring still has the record.
             if !exists {
                 self.is_unsaved |= entry.definition.take().is_some();
                 entry.is_pending &= self.in_ring.contains(subject);
@@ -280,7 +286,7 @@ impl Registrations {
         }
     }
 
-    /// The ring's checks, as the pending entries change them.
+    /// The checks that the ring has named, corrected by the entries that the ring does not reflect yet.
     pub(crate) fn checks_to_run(&self, is_outage: bool) -> Vec<HostCheck> {
         let mut checks = BTreeMap::from_iter(self.ring_checks.iter().map(|check| (&check.id, check.clone())));
         let target = |check: &HostCheck| ProbeDefinition { agent_address: None, ..check.definition.clone() };
@@ -289,6 +295,8 @@ impl Registrations {
             let is_unreported = entry.heartbeats_before == self.heartbeats_sent
                 || is_outage && !self.in_ring.contains(subject);
             if entry.is_pending || is_unreported && self.history.is_some() {
+                // The ring's version is kept if it runs the same probe, because only that version has a
+                // revision with which results can be reported.
                 let theirs = checks.remove(id);
                 checks.extend(self.registry.probe(id).map(|own| {
                     (

@@ -12,8 +12,8 @@ use ring::RingId;
 use ring::backoff::Backoff;
 use tokio::time::sleep;
 
-/// The successive rounds in which only other rings must answer. During a single round, the network may have
-/// returned.
+/// The agent moves after so many successive rounds of asking in which only other rings have answered. One
+/// round is not enough, because the network may have returned in the middle of it.
 const ROUNDS_MIN: u32 = 2;
 /// The same if there are several other rings. They get time to merge while they are empty.
 const ROUNDS_MIN_IF_SPLIT: u32 = 15;

@@ -81,7 +81,7 @@ impl Scripts {
         self.state.lock().recent.clear();
     }
 
-    /// Forgets the commands that no check has after that heartbeat.
+    /// Forgets the commands that no local check has, according to the reply to the last heartbeat.
     pub(crate) fn forget_unused(&self, checks: &[HostCheck]) {
         let used = BTreeSet::from_iter(
             checks.iter().filter(|check| check.is_local).map(|check| &check.definition.command),

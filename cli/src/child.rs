@@ -133,6 +133,7 @@ impl Running {
                     Some(GuardEvent::Expired) => self.has_expired = true,
                     Some(GuardEvent::Warning(text)) => print_stderr(text),
                     Some(GuardEvent::Finished) => return Progress::Finished(self.exit()),
+                    // The guard has died (invariant 2).
                     None => {
                         self.tree.kill().await;
                         return Progress::Finished(self.exit());

@@ -19,12 +19,16 @@ const NAMED_MAX: usize = 32;
 /// What a result lacks.
 #[derive(Debug, Default)]
 pub(crate) struct Missing {
+    /// The partitions without a quorum.
     partitions: Vec<u32>,
+    /// The collections that are known to be left out.
     pub(crate) collections: Vec<String>,
     /// Whether the list of collections was incomplete, although all partitions have answered for the plain
     /// keys.
     pub(crate) has_unlisted_collections: bool,
+    /// The keys that a listing has left out, because they are locked by a transaction of unknown outcome.
     undecided_keys: Vec<String>,
+    /// The transactions that a backup may hold only in part, because their decision partition is missing.
     undecided_transactions: u64,
 }
 
@@ -56,11 +60,13 @@ impl Missing {
         }
     }
 
+    /// Whether nothing is missing. Keys and transactions are undecided only if a partition is missing too.
     pub(crate) fn is_empty(&self) -> bool {
         self.partitions.is_empty() && self.collections.is_empty() && !self.has_unlisted_collections
     }
 
-    /// Adds the collections that a replica still knows, but that have no leader.
+    /// Sets `collections` to those that a replica still knows, but that have no leader. A failed listing is
+    /// ignored, because the missing partitions already mark the result as incomplete.
     pub(crate) async fn find_collections(&mut self, client: &Client) {
         if !self.partitions.is_empty() {
             let all = client.list_collections().await.unwrap_or_default().collections;
@@ -106,7 +112,7 @@ impl Missing {
         all.into_iter().flatten().collect()
     }
 
-    /// Adds it to a command's JSON, if anything is missing.
+    /// Adds the field `missing` to a command's JSON, if anything is missing.
     pub(crate) fn describe(&self, output: &mut Output) {
         if !self.is_empty() {
             output.json["missing"] = json!({
@@ -116,7 +122,7 @@ impl Missing {
         }
     }
 
-    /// Makes a command's result name it, and fail, if anything is missing.
+    /// If anything is missing, names it in a command's JSON and notes, and sets the exit code 8.
     pub(crate) fn report(&self, output: &mut Output) {
         self.describe(output);
         output.notes.extend(self.sentences());
@@ -126,7 +132,7 @@ impl Missing {
     }
 }
 
-/// Adds the option to the advice for a command that has failed in an outage.
+/// Adds `--partial` to the advice for a command that has failed in an outage.
 pub(crate) fn suggest(report: Diagnostic) -> Diagnostic {
     if ![errors::NO_QUORUM, errors::NO_RESPONSE].contains(&report.code) {
         return report;

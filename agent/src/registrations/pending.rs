@@ -1,16 +1,17 @@
 //! Turns the pending entries into requests for the ring.
 //!
-//! Invariant: an instance does not appear healthier than it is. The host's own checks precede it, and it
-//! comes with the checks of its caller, in their current states. Placeholders stand for its maintenance mode
-//! and for the failing checks of other callers.
+//! Invariant: an instance does not appear healthier than it is. So the checks of the host are written before
+//! any instance. An instance's request includes the checks that the same caller has registered, in their
+//! current states. For its maintenance mode and the failing checks of other callers, the request has critical
+//! placeholders, which the real checks replace later.
 
 use super::{Entry, Registrations};
 use consul::at_agent::definition::{Definition, Subject};
 use formats::discovery::records::Status;
 use tokio::time::Instant;
 
-/// A host sends one request at a time for so many instances. Many small hosts then do not flood a new ring,
-/// and a large one is not slow.
+/// For every so many instances, a host may have one more request in flight. Many small hosts then do not
+/// flood a new ring, and a large one is not slow.
 const SERVICES_PER_REQUEST: usize = 12;
 const REQUESTS_MAX: usize = 16;
 
@@ -81,7 +82,7 @@ impl Registrations {
         PendingWrite { subjects, definition, authorization: entry.authorization.clone() }
     }
 
-    /// The checks that go with an instance, and the entries that need no further request then.
+    /// Returns the entries that an instance's request also settles, and the checks to send in that request.
     fn pending_checks(&self, service_id: &str, authorization: &str) -> (Vec<Subject>, Vec<Definition>) {
         let (mut subjects, mut checks) = (Vec::new(), Vec::new());
         for id in self.registry.check_ids(service_id) {
@@ -110,7 +111,7 @@ impl Registrations {
             .all(|subject| matches!(subject, Subject::TtlState(_)) || self.in_ring.contains(subject))
     }
 
-    /// Leaves the entries of a request to the ring from now on.
+    /// Marks the entries of a request as no longer pending, so that the ring's records prevail again.
     pub(crate) fn settle(&mut self, write: &PendingWrite) {
         for subject in &write.subjects {
             if let Some(entry) = self.entries.get_mut(subject) {

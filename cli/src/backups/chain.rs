@@ -1,4 +1,6 @@
-//! The files of a point in a destination: a base and its deltas, or one full backup.
+//! The files of a restore point in a destination: a base and its deltas, or one full backup. A point is
+//! *whole* if none of its files is missing or damaged. If the selected one is not, the error suggests one
+//! that is.
 //!
 //! Invariants:
 //! 1. The files are fixed when the point is selected, so a chain that grows meanwhile gives the same data in
@@ -30,9 +32,10 @@ pub(super) struct StoredChain {
     storage: Rc<dyn Storage>,
     /// The base comes first.
     links: Vec<StoredChainLink>,
-    /// The last link, unless the user has named it.
+    /// The point that the command has selected. `None` if the user has named its file.
     selected: Option<StoredBackup>,
-    /// The last link names the SHA-256 of the others, so only its own origin needs a check.
+    /// The keys that may open the last link, after a check of its origin. The earlier links need no such
+    /// check, because the last one names their SHA-256.
     of_last: Decryption,
     of_earlier: Decryption,
     ahead: Rc<RefCell<ReadAhead>>,
@@ -70,8 +73,8 @@ impl StoredChain {
         self.links.iter().filter_map(|link| link.bytes).sum()
     }
 
-    /// Adds the latest whole point to an error that the merge has not found itself, if the ring saves
-    /// continuously.
+    /// Suggests the latest whole point in an error, if the ring saves deltas. This is for errors that are
+    /// found outside a merge of the chain, which adds that advice itself.
     pub(super) fn explain(self: &Rc<Self>, broken: BrokenChainLink) -> Diagnostic {
         let has_deltas = |last| self.points_up_to(last).is_ok_and(|points| !points.chains().is_empty());
         // Without the right secret, every point would look broken.
@@ -121,6 +124,7 @@ impl StoredChain {
                     let later = (0..).zip(other.links).filter(|(number, _)| *number >= broken.number);
                     unusable.extend(later.map(|(_, link): (u32, _)| link.name));
                 }
+                // The destination could not be read, so it is unknown whether this point is whole.
                 Err(_) => return None,
             }
         }

@@ -14,7 +14,7 @@ const MOVING_ATTEMPTS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Each attempt briefly holds back writes and moves, so those in a changing ring are further apart.
 const MOVING_PAUSE: Duration = Duration::from_secs(5);
-/// The errors of a backup or an export that has found no instant, or has lost it.
+/// The errors of a backup or an export that could not get a consistent view of the data, or has lost it.
 const INSTANT_LOST: [&Code; 4] =
     [errors::BACKUP_NO_CUT, errors::BACKUP_INTERRUPTED, errors::SNAPSHOT_LOST, errors::REVISION_COMPACTED];
 const TRANSIENT: [&Code; 10] = [

@@ -67,7 +67,7 @@ impl BackupSource {
         }
     }
 
-    /// Begins a pass over the content. That of a chain is a full backup of its last point.
+    /// Begins a pass over the content. A chain is read as one full backup of its last point.
     pub(crate) fn read(&self) -> Result<Box<dyn Read>, FileError> {
         match &self.medium {
             Medium::File(file, decryption) => {
@@ -80,7 +80,8 @@ impl BackupSource {
         }
     }
 
-    /// Adds the latest whole point to the error of a base that no delta follows yet. A merge does so itself.
+    /// Suggests an undamaged point in the error of a base without deltas. With deltas, the reader that merges
+    /// them has already done so.
     pub(crate) fn explain(&self, error: FileError) -> FileError {
         match &self.medium {
             Medium::Destination(files, _) if files.deltas() == 0 => {

@@ -1,4 +1,8 @@
-//! Finds the backup that a command means in a bucket or a directory.
+//! Finds the backup that a command means in a destination, which is a bucket or a directory.
+//!
+//! A *point* here is an instant that can be restored: a full backup, or a delta with the files before it.
+//! Unless the user names a file, the newest point that `--at` and `--ring` admit is selected. If that choice
+//! is in doubt, because of several rings, a fork or a wrong clock, the command fails instead of guessing.
 
 use super::report::point_time_text;
 use crate::input::usage;
@@ -140,7 +144,8 @@ fn refuse_delta(path: &Path) -> Result<(), Diagnostic> {
     Err(refusal)
 }
 
-/// The replica of a bucket that only 0.6 has written lists none of its backups.
+/// If no backup was found, names a complete file that is not marked as verified. A replicated bucket that
+/// only release 0.6 has written has nothing but such files.
 fn with_unconfirmed(mut report: Diagnostic, listing: &Listing, location: &Location) -> Diagnostic {
     let complete = listing.unfinished_files().rfind(|(_, is_complete)| *is_complete);
     if let Some((name, _)) = complete.filter(|_| report.code == errors::BACKUP_NOT_FOUND) {
@@ -253,6 +258,7 @@ impl BackupChoice {
         lines.heads(all.iter().filter(|backup| self.admits(backup)), active_ms)
     }
 
+    /// The one point among `last`, which is the result of `heads`. Fails if there is none, or a doubt.
     fn select<'a>(
         &self,
         last: &[&'a StoredBackup],
@@ -291,7 +297,8 @@ impl BackupChoice {
     fn check_clocks(&self, chosen: &StoredBackup, all: &[StoredBackup]) -> Result<(), Diagnostic> {
         let mut earlier =
             all.iter().filter(|backup| backup.ring == chosen.ring).take_while(|backup| *backup != chosen);
-        // A base that is not admitted for its rounding alone is in order.
+        // Whole seconds are compared, so that a base from the same second as `--at` is no sign of a wrong
+        // clock.
         let is_later =
             |backup: &&StoredBackup| self.at_ms().is_some_and(|at_ms| backup.time_s > at_ms / 1000);
         let Some(other) = earlier.find(is_later) else { return Ok(()) };

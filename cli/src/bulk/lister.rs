@@ -18,7 +18,7 @@ const PAGE_KEYS: u32 = 10_000;
 const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// The next keys of a listing.
+/// One page of a listing.
 pub(crate) type ListedRange = Vec<(String, ListedKey)>;
 
 /// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the

@@ -24,7 +24,9 @@ const PAGE_BYTES: usize = 4 << 20;
 pub(crate) struct Item {
     pub(crate) key: Vec<u8>,
     pub(crate) value: Value,
+    /// 0 if the key has no lease.
     pub(crate) lease: i64,
+    /// The revisions that created the key and last changed it.
     pub(crate) created: u64,
     pub(crate) changed: u64,
 }
@@ -155,6 +157,8 @@ impl<'a> Reader<'a> {
             if self.is_exact(&page).await? {
                 return Ok(Some((page.items.into_iter().filter_map(Item::native).collect(), page.is_more)));
             }
+            // etcd's API names no collection, so the same page is read there to see whether it serves this
+            // one.
             let raw = self.etcd_range(from, page.revision).await?;
             let is_same = |(kv, item): (&KeyValue, &client::Item)| {
                 String::from_utf8_lossy(&kv.key) == item.key && kv.mod_revision.unsigned_abs() == item.changed

@@ -114,7 +114,7 @@ impl<'a> Writer<'a> {
         Ok(done.header.filter(|_| done.succeeded).map(|h| h.revision.unsigned_abs()))
     }
 
-    /// Whether etcd's API writes to this collection: only then it shows a lease that was granted here.
+    /// Whether etcd's API writes to this collection: only then does it list a lease that was granted here.
     async fn is_served_to_etcd(&mut self) -> Result<bool, Error> {
         if !self.is_served_to_etcd {
             let lease = self.client.collection(self.name).grant(PROBE_TTL).await?;

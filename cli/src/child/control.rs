@@ -1,8 +1,11 @@
 //! The socket between the supervisor and its guard, with one JSON message per line.
 //!
+//! The supervisor is the process of `kvnode lock` or `register`. The guard is its child, which runs the
+//! user's command and stops it in time even if the supervisor cannot (see the parent module).
+//!
 //! The socket is the guard's standard input, the only descriptor that a process can take over without
-//! `unsafe`. The real standard input is passed through it first. Either side sees the other's death as the
-//! end of the stream.
+//! `unsafe`. The command still needs the real standard input, so the supervisor first passes that descriptor
+//! through the socket. Either side sees the other's death as the end of the stream.
 
 use platform::uptime;
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -20,7 +23,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::time::Instant;
 
-/// When the process tree must stop, as [`uptime`].
+/// When the command's processes must stop. The times are [`uptime`]s, which both processes can compare.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Deadline {
     pub(super) terminate: Duration,
@@ -40,8 +43,11 @@ impl Deadline {
 /// From the supervisor to the guard. The first one is always `Deadline`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum GuardCommand {
+    /// Replaces the deadline. With `None`, the command may run for any time.
     Deadline(Option<Deadline>),
+    /// Forwards a signal to the command, or to its whole process group.
     Signal { number: i32, to_group: bool },
+    /// Sends SIGTERM to all processes of the command, and SIGKILL after the grace period.
     Stop,
 }
 
@@ -77,6 +83,7 @@ impl Channel {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         ancillary.push(SendAncillaryMessage::ScmRights(&passed));
+        // A descriptor can only be sent along with data, so one dummy byte carries it.
         sendmsg(&ours, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::empty())?;
         Ok((Channel::new(ours)?, theirs.into()))
     }
@@ -102,11 +109,12 @@ impl Channel {
         Ok(Channel { lines: BufReader::new(reader).lines(), writer: socket })
     }
 
-    /// Never blocks. The message is dropped if the other side is dead, or has been stopped for hundreds of
-    /// messages.
+    /// Never blocks, because a suspended process must not hold up the other. The message is dropped if the
+    /// other side is dead, or has left hundreds of messages unread. Without a new deadline, the guard keeps
+    /// the earlier one, so a dropped message never lets the command run for too long.
     pub(super) fn send(&self, message: &impl Serialize) {
         if let Ok(line) = serde_json::to_string(message) {
-            // Rust programs ignore SIGPIPE.
+            // Rust programs ignore SIGPIPE, so a closed socket only returns an error.
             let _ = send(&self.writer, format!("{line}\n").as_bytes(), SendFlags::empty());
         }
     }

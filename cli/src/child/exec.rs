@@ -31,6 +31,7 @@ impl RunUnder {
         if let Err(e) = platform::die_with_parent() {
             return failed(e);
         }
+        // The kernel sends no signal for a parent that had died before the request above.
         if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
             return failed(io::Error::other("its parent process has exited"));
         }

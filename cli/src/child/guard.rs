@@ -1,4 +1,7 @@
 //! `guard`: the parent of a supervised command. It exits only when the command's whole process tree is gone.
+//!
+//! Its own parent, the supervisor, sends it deadlines and signals. All times are `uptime`s. A *stray* is a
+//! process of the tree that is left although the guard has no child, which happens only outside Linux.
 
 use super::control::{Channel, Deadline, GuardCommand, GuardEvent};
 use super::exec::{cannot_run, this_program};
@@ -81,6 +84,7 @@ impl Guard {
                     Some(GuardCommand::Deadline(deadline)) => state.deadline = deadline,
                     Some(GuardCommand::Signal { number, to_group }) => state.forward(number, to_group),
                     Some(GuardCommand::Stop) => state.terminate(),
+                    // The supervisor has died, so the tree is killed without a grace period.
                     None => (is_orphan, state.kill_at) = (true, Some(Duration::ZERO)),
                 },
                 // Looking for strays runs a child, whose exit would end every pause.
@@ -100,7 +104,7 @@ struct State {
     /// `None` once the command has been reaped.
     command: Option<Pid>,
     deadline: Option<Deadline>,
-    /// When the grace period ends, if the tree is being stopped.
+    /// When the grace period ends, if the tree is being stopped. It is zero once the tree is being killed.
     kill_at: Option<Duration>,
     /// Processes that have had their SIGTERM. Many programs skip their cleanup on a second one.
     terminated: Vec<Pid>,

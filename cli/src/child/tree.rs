@@ -22,6 +22,7 @@ impl Tree {
     /// The descendants that are started from now on.
     pub(super) fn adopt() -> io::Result<Tree> {
         let mut tree = Tree { descendants: Descendants::track()?, inherited: Vec::new() };
+        // Without children there is nothing to exclude.
         if reap(|_, _| ()) {
             tree.inherited = tree.processes().iter().map(|process| process.pid).collect();
         }

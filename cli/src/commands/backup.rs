@@ -289,7 +289,7 @@ async fn save(
     destination.commit(temporary.finish().map_err(unwritable)?, &source.keys, format)
 }
 
-/// What was written cannot be taken back, so this makes one attempt.
+/// Verifies the backup while it is written. Output cannot be taken back, so this makes only one attempt.
 async fn to_stdout(source: &Source<'_>, extent: Extent<'_>, format: Format) -> Result<Output, Diagnostic> {
     if io::stdout().is_terminal() {
         return Err(usage("standard output is a terminal", "redirect it, or name a file"));
@@ -311,6 +311,7 @@ async fn to_stdout(source: &Source<'_>, extent: Extent<'_>, format: Format) -> R
     Ok(finish(&client, Path::new("-"), &summary, "wrote the backup to standard output").await)
 }
 
+/// Builds the result of a verified backup, and reports the backup to the ring's metric.
 async fn finish(client: &Client, path: &Path, summary: &Summary, headline: &str) -> Output {
     let mut output = Output { has_changed: true, ..report::output(headline, path, summary) };
     // The metric must not hide that the rest of the ring has no recent backup.

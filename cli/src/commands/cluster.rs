@@ -1,4 +1,4 @@
-//! `members` and `ring`.
+//! `members` and `ring`. Scripts parse the plain output in a pipe, so only a terminal gets the shorter forms.
 
 mod shares;
 
@@ -93,7 +93,7 @@ fn narrowed(mut table: Vec<Vec<String>>) -> Vec<Vec<String>> {
         let Some(column) = table[0].iter().position(|head| head == name) else { continue };
         let is_empty = table[1..].iter().all(|row| row[column] == "-");
         let is_too_wide = columns(&table).lines().any(|line| line.chars().count() > LINE_CHARS_MAX);
-        // Default zones are less useful than the other columns.
+        // ZONE is optional too if every node has the default zone, which only names its machine.
         let is_of_machines = table[1..].iter().all(|row| row[column].starts_with(ring::Zone::MACHINE_PREFIX));
         if is_empty || is_too_wide && (is_of_machines || OPTIONAL_COLUMNS.contains(&name)) {
             table.iter_mut().for_each(|row| drop(row.remove(column)));

@@ -104,6 +104,7 @@ impl Collection {
     }
 }
 
+/// Whether it has reached its quota in bytes.
 fn is_at_quota(c: &CollectionSummary) -> bool {
     c.quota_bytes.is_some_and(|quota| c.data_bytes >= quota)
 }
@@ -118,6 +119,7 @@ fn quota_text(c: &CollectionSummary) -> String {
     if limits.is_empty() { "none".to_owned() } else { limits.join(", ") }
 }
 
+/// Whether it has reached either quota, in bytes or in keys.
 fn is_full(c: &CollectionSummary) -> bool {
     is_at_quota(c) || c.quota_keys.is_some_and(|quota| c.keys >= quota)
 }

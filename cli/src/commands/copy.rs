@@ -114,7 +114,7 @@ struct KeyLedger {
     differing: BTreeMap<String, u64>,
     /// Keys that changed at the source after the first scan.
     changed: BTreeSet<String>,
-    /// Keys deleted at the source, with the highest version that a source replica still reports.
+    /// Keys deleted at the source, with the highest version that a lagging replica may still list.
     gone: BTreeMap<String, u64>,
     /// How many of the deleted keys existed in an earlier pass.
     removed: usize,
@@ -138,14 +138,15 @@ impl KeyLedger {
         counts
     }
 
-    /// The source version already handled, and the destination version unless another client wrote the key.
+    /// The source version that was already handled, and the version of its copy. The latter is `None` if the
+    /// key differs or is gone.
     fn known(&self, key: &str) -> Option<(u64, Option<u64>)> {
         let stored_version =
             self.copied.get(key).or_else(|| self.skipped.get(key)).map(|(s, t)| (*s, Some(*t)));
         stored_version.or_else(|| self.differing.get(key).or_else(|| self.gone.get(key)).map(|s| (*s, None)))
     }
 
-    /// Records the outcome for a key.
+    /// Records the outcome for a key. `is_first` says whether this is the first pass.
     fn record(&mut self, work: KeyTask, is_first: bool, outcome: KeyOutcome) {
         let (key, existed) = (work.key, work.handled_version > 0);
         let source = match outcome {
@@ -188,7 +189,8 @@ impl KeyLedger {
     }
 }
 
-/// The keys to copy or delete after a scan of the source.
+/// The keys to copy or delete after a scan of the source: those with a version that was not handled yet, and
+/// those that an earlier pass has handled but the scan no longer lists.
 fn plan_pass(ledger: &KeyLedger, listing: &Listing) -> Vec<KeyTask> {
     let stored_version = listing.keys.iter().filter_map(|(key, held)| {
         let known = ledger.known(key);
@@ -384,16 +386,17 @@ impl Copy {
     }
 }
 
-/// The destination's keys with a TTL, which an earlier run may have given them and the source has dropped
-/// since. Empty if they cannot be listed, which the final comparison reports.
+/// The destination's keys with a TTL. They are written again even if their value is equal, because the source
+/// may have dropped the TTL since an earlier run. Empty if the listing fails, which the final comparison
+/// reports.
 async fn expiring_keys(to: &Client, target: &ClientOptions) -> BTreeSet<String> {
     let listing = Lister::new(to, target, "").all_without_retries().await.unwrap_or_default();
     let expiring = listing.keys.into_iter().filter(|(_, held)| matches!(held.expiry, Expiry::At(_)));
     expiring.map(|(key, _)| key).collect()
 }
 
-/// Returns notes about what was left. Users are never copied, because that would open the destination to the
-/// source's tokens.
+/// Returns notes about what was not copied. Users are never copied, because that would open the destination
+/// to the source's tokens.
 async fn copy_indexes(from: &Client, to: &Client) -> Vec<String> {
     let indexes = match from.indexes().await.map_err(diagnose) {
         Ok(indexes) => left_behind::add_indexes(to, &indexes).await,

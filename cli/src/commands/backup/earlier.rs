@@ -25,7 +25,7 @@ impl Earlier {
         let mut content = keys.decrypt(Box::new(File::open(path)?))?;
         let mut reader = Reader::open(&mut content, "etcd")?;
         let header = reader.header().cloned();
-        // A collection keeps its quota when it loses its keys.
+        // A quota does not count as data, because a collection keeps it when it loses its keys.
         while let Some(block) = reader.next_block()? {
             if block.entries()?.iter().any(|entry| entry.quota().is_none()) {
                 return Ok(Earlier { header, has_data: true });

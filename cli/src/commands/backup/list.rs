@@ -1,4 +1,5 @@
-//! `backup list`.
+//! `backup list`: shows the full backups of a destination, and the ranges of time that their chains can
+//! restore.
 
 use crate::backups::report::point_time_text;
 use crate::backups::stored::{self, BackupChoice};

@@ -1,4 +1,5 @@
-//! The file that `kvnode backup` writes.
+//! The file that `kvnode backup` writes. It is written under a temporary name, as a *partial file* (which is
+//! unrelated to `--partial`), and then renamed: to the user's name, or in a directory to one with its time.
 //!
 //! Invariants:
 //! 1. The final name never refers to a partial or unverified file, even after a power cut.
@@ -31,7 +32,7 @@ const LABEL_CHARS_MAX: usize = 64;
 /// The names of partial files. The backup that writes one holds a lock on it.
 const PARTIAL_PREFIX: &str = ".kvnode-backup-";
 const PARTIAL_SUFFIX: &str = ".partial";
-/// Where a lock tells nothing, a partial file counts as abandoned after this long without a write.
+/// A partial file that is empty or cannot be locked counts as abandoned after this long without a write.
 const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
 pub(super) struct OutputFile {
@@ -179,6 +180,7 @@ impl OutputFile {
 
     /// The name of the backup with this number among those of its second.
     fn name_by_time(&self, header: &Header, number: u32) -> String {
+        // This form of name has no place for a number, so further backups take the following seconds.
         if self.is_encrypted && header.collection.is_none() {
             return manual::encrypted_name(
                 RingId(header.ring),

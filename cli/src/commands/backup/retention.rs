@@ -3,7 +3,7 @@
 //! Invariants:
 //! 1. A file is deleted only if it is a backup of the ring and collection that were just saved, or has no
 //!    bytes.
-//! 2. A backup with data is deleted only if `keep` newer backups of the same have data.
+//! 2. A backup with data is deleted only if `keep` newer backups of that ring and collection have data.
 //! 3. The backup that was just saved stays, even if a clock was wrong.
 
 use super::earlier::Earlier;
@@ -77,7 +77,7 @@ fn delete_old(
     for entry in fs::read_dir(directory)? {
         names.extend(entry?.file_name().into_string().ok().filter(|name| is_backup_name(name, collection)));
     }
-    // Every name ends with its time.
+    // Oldest first, by the time with which every name ends. The saved file comes last (invariant 3).
     names.sort_by_cached_key(|name| (saved.ends_with(name), name.rsplit('-').next().map(str::to_owned)));
 
     let (mut newer, mut newer_with_data, mut old) = (0, 0, Vec::new());

@@ -1,4 +1,4 @@
-//! Each node's place on the Chord ring, and its share of the replicas.
+//! Each node's place on the hash ring, and its share of the replicas.
 
 use crate::output::rows;
 use formats::status::{address_of, copies, id_of, state_name, zone_text};

@@ -53,7 +53,8 @@ struct CollectionLedger {
     removed: usize,
     bytes: usize,
     passes: usize,
-    /// The source's revision before the last pass, if that pass found nothing to write.
+    /// The source's revision before the last pass, if that pass found nothing to write. While the source
+    /// stays at that revision, the collection needs no further pass.
     verified: Option<u64>,
     /// Whether a pass has left a key at the destination that the source does not have.
     has_extra_keys: bool,
@@ -73,6 +74,8 @@ impl CollectionLedger {
         let expected = destination.as_ref().map_or(0, |t| t.changed);
         let Some(item) = source else {
             let item = destination?;
+            // The source has deleted a key that this run has copied or skipped. Other keys are left to
+            // `extra_keys`.
             if written_revision == Some(expected) {
                 return Some(Write { item, is_delete: true, expected, ttl: None });
             }
@@ -87,8 +90,8 @@ impl CollectionLedger {
             }
             Some(t) if is_equal(&t) => KeyState::Skipped(expected),
             Some(_) if !overwrites && written_revision != Some(expected) => KeyState::Differs,
-            // A leased key may have expired at the destination while its holder was still renewing it at the
-            // source.
+            // Another client has deleted the copy. A leased key is written again instead, because it may have
+            // expired at the destination while its holder was still renewing it at the source.
             None if !overwrites && state.is_some() && item.lease == 0 => KeyState::Differs,
             Some(_) | None => return Some(Write { item, is_delete: false, expected, ttl: None }),
         };
@@ -96,7 +99,7 @@ impl CollectionLedger {
         None
     }
 
-    /// Writes a batch and records its result.
+    /// Writes a batch and records its result. A batch that conflicts is left to the next pass.
     async fn flush(&mut self, writer: &mut Writer<'_>, batch: Vec<Write>) -> Result<(), Diagnostic> {
         if batch.is_empty() {
             return Ok(());

@@ -1,7 +1,8 @@
 //! `copy --from etcd://`: moves a live etcd into the collection that a ring serves to etcd's clients.
 //!
-//! The copy reads the source at one revision, and then applies its changes from a watch. The cut-over drains
-//! that watch, compares both ends, and compacts the destination at a revision above the source's.
+//! The copy reads the source at one revision, and then applies its changes from a watch. The *cut-over* is
+//! the last step, after which clients can move. It drains that watch, compares both ends, and compacts the
+//! destination at a revision above the source's.
 //!
 //! Invariants:
 //! 1. After the first pass, the destination equals the source at some revision whenever no batch is being
@@ -89,8 +90,8 @@ impl EtcdFlags {
         let began = Instant::now();
         let source = self.connect(from, target).await?;
         let ring = rings::connect(to, target).await?;
-        // This call makes sure that the destination is not etcd. The copy itself does not need the permission
-        // for it.
+        // This call makes sure that the destination is a ring, and not etcd. A denial shows that too, and the
+        // copy needs no permission for the call.
         match rings::ring_of(&ring, "to").await {
             Err(e) if e.code != errors::PERMISSION_DENIED => return Err(e),
             Ok(_) | Err(_) => {}

@@ -6,8 +6,8 @@
 //! Invariants:
 //! 1. A key is extra only if a quorum of the source has shown it to be absent.
 //! 2. It is deleted only on the condition that it still has the version with which it was found.
-//! 3. A key is held, and is never deleted, if it has a lease that the source lacks and that is more than a
-//!    TTL. Its holder may still renew it, and deleting it would hand a lock to the next waiter.
+//! 3. A key is *held*, and is never deleted, if it has a lease that the source lacks, other than a TTL lease.
+//!    Its holder may still renew it, and deleting it would hand a lock to the next waiter.
 
 use super::collections::CollectionCopier;
 use super::keys::KeyCopier;
@@ -64,6 +64,7 @@ async fn absent(ring: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> {
             let exists = match answer {
                 Ok(answer) => answer.value.is_some(),
                 Err(Error::NotFound(_)) => false,
+                // The partition may have briefly lacked a quorum, or the response may have been too large.
                 Err(_) => ring.get(&String::from_utf8_lossy(&found.0)).await?.is_some(),
             };
             absent.extend((!exists).then(|| found.clone()));

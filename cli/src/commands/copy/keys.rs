@@ -1,4 +1,7 @@
 //! Copies a batch of plain keys from one ring to another.
+//!
+//! All keys are first written in one call, each on the condition that the destination has no such key, or
+//! still has the earlier copy. A key for which that fails is then compared and written on its own.
 
 use crate::bulk::listing::Expiry;
 use crate::bulk::plain::{self, PAUSE, TRIES_MAX};
@@ -85,8 +88,8 @@ impl KeyCopier {
                 // The key has been written again since the scan. The next pass finds it with its TTL.
                 Some(_) if work.listed_version == 0 => outcomes.push((work, KeyOutcome::Unchanged)),
                 Some(mut entry) => {
-                    // A newer version than the listed one may have another TTL, so the next pass has to copy
-                    // it again.
+                    // A newer version than the listed one may have another TTL. Recording the listed version
+                    // makes the next pass copy the key again.
                     entry.version = entry.version.min(work.listed_version);
                     writes.push((work, entry));
                 }
@@ -139,6 +142,7 @@ impl KeyCopier {
         let source = entry.version;
         let mut last = None;
         let has_ttl = matches!(work.expiry, Expiry::At(_));
+        // An equal value is written again if either ring has a TTL for it, so that the expiry is the same.
         let sets_expiry = has_ttl || self.expiring_at_destination.contains(&work.key);
         for _ in 0..TRIES_MAX {
             let present = self.to.get(&work.key).await.map_err(diagnose)?;
@@ -153,7 +157,8 @@ impl KeyCopier {
                 Some(p) if self.overwrites || work.destination_version == Some(p.version) => {
                     Condition::Version(p.version)
                 }
-                // Another client deleted the copied key at the destination.
+                // Another client deleted the copied key at the destination. With a TTL, it may only have
+                // expired.
                 None if work.destination_version.is_some() && !self.overwrites && !has_ttl => {
                     return Ok(KeyOutcome::Differs { source });
                 }

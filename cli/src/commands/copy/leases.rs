@@ -23,6 +23,7 @@ const RENEWAL_TICK: Duration = Duration::from_millis(200);
 struct Mirrored {
     ttl: Duration,
     renewed: Instant,
+    /// False for a TTL lease (invariant 2).
     is_renewed: bool,
 }
 
@@ -48,7 +49,8 @@ impl Leases {
         self.table.lock().await.len()
     }
 
-    /// Mirrors all leases of a collection, and stops renewing those that have ended at the source.
+    /// Mirrors all leases of a collection. It stops renewing those that have ended at the source, and grants
+    /// those again that have ended only at the destination.
     pub(super) async fn sync(&self, collection: &str) -> Result<(), Error> {
         let (at_source, present) = (ids(&self.from, collection).await?, ids(&self.to, collection).await?);
         {

@@ -1,5 +1,8 @@
-//! The TTLs that the keys of a backup have in the ring. A reset writes a key whose TTL differs, even if its
-//! value is equal.
+//! The TTLs that the keys of a backup currently have in the ring.
+//!
+//! `import --delete` resets keys to their state in a backup. It must write a key whose TTL differs even if
+//! the value is equal, but reading a value does not return its TTL. So the *preview*, which lists the ring's
+//! keys before anything is written, collects the TTLs here.
 
 use super::key_versions::{KeyVersions, KeyVersionsBuilder};
 use crate::transfer::Record;
@@ -16,13 +19,14 @@ pub(super) struct LiveTtlsBuilder {
     deadlines_ms: KeyVersionsBuilder,
 }
 
-/// The keys that expired in the ring at the preview.
+/// The keys of the backup that had a TTL or a lease in the ring during the preview.
 pub(super) struct LiveTtls {
     began: Instant,
+    /// The version that each of them had.
     versions: KeyVersions,
     /// For the plain keys among them, the time from `began` to their expiry.
     deadlines_ms: KeyVersions,
-    /// Whether the records have full TTLs, so that less time is no difference.
+    /// With `--restart-ttls`, a record has its whole TTL. A key that has less time left then counts as equal.
     restarts_ttls: bool,
 }
 
@@ -48,10 +52,13 @@ impl LiveTtlsBuilder {
 }
 
 impl LiveTtls {
-    /// Whether a key that still has the version of the preview expires at another time than its record.
+    /// Whether the key of a record expires in the ring at another time than the record says. `version` is the
+    /// key's current one. If the preview saw another version, the key counts as having no TTL.
     pub(super) fn differs(&self, record: &Record, version: u64) -> bool {
         let expires = self.versions.get(&record.key) == Some(version);
+        // A record without a TTL differs from any key that expires.
         let Some(saved) = record.ttl else { return expires };
+        // The record has a TTL, and the key has none, or a lease whose end is not known.
         let Some(deadline_ms) = self.deadlines_ms.get(&record.key).filter(|_| expires) else { return true };
         let live = Duration::from_millis(deadline_ms).saturating_sub(self.began.elapsed());
         live.abs_diff(saved) > TOLERANCE && (live > saved || !self.restarts_ttls)

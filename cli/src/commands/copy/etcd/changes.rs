@@ -60,6 +60,7 @@ impl Changes {
                 Ok(Some(response)) if response.compact_revision > 0 => {
                     return Err(compacted(self.delivered));
                 }
+                // This is how etcd refuses to create a watch.
                 Ok(Some(response)) if response.canceled && response.created => {
                     return Err(self.source.refused(&Status::permission_denied(response.cancel_reason)));
                 }

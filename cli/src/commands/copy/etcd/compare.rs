@@ -83,6 +83,7 @@ impl Comparison {
         }
     }
 
+    /// Whether the destination has no more keys, so that all further pairs are only at the source.
     pub(super) async fn is_past_destination(&mut self) -> Result<bool, Diagnostic> {
         Ok(self.destination.peek().await?.is_none())
     }

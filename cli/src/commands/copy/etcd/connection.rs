@@ -37,6 +37,7 @@ impl Login {
 #[derive(Clone)]
 pub(super) struct Connection {
     client: Client,
+    /// The end of the copy, for messages: `SOURCE` or "destination".
     side: &'static str,
     login: Option<Arc<Login>>,
     /// How long one server may take to respond.
@@ -45,6 +46,7 @@ pub(super) struct Connection {
 
 /// Whether the server has refused a call for a reason that a retry does not change.
 fn is_definite(status: &Status) -> bool {
+    // Only a status that the transport has made has an underlying error.
     let is_from_server = std::error::Error::source(status).is_none();
     let is_transient = matches!(
         status.code(),
@@ -79,7 +81,8 @@ impl Connection {
         Connection { client, side, login: login.map(Arc::new), attempt_max: timeout / ATTEMPTS_PER_TIMEOUT }
     }
 
-    /// Makes a call, which is repeated until it gets a response or a definite refusal.
+    /// Makes a call, and logs in first if there is no valid token. The inner error is a definite refusal. The
+    /// outer one means that the login has failed, or that no server has answered within `--timeout`.
     pub(super) async fn try_call<Q: Clone, T, A: Future<Output = Result<Response<T>, Status>>>(
         &self,
         message: Q,
@@ -186,7 +189,7 @@ impl Connection {
         let limit = AtomicI64::new(request.limit);
         let attempt = |channel, mut request: Request<RangeRequest>| {
             let keys = limit.load(Ordering::Relaxed);
-            // A limit of 0 is none, so it must not be reached.
+            // Rounded up, because 0 would mean no limit.
             limit.store((keys + RETRY_LIMIT_DIVISOR - 1) / RETRY_LIMIT_DIVISOR, Ordering::Relaxed);
             request.get_mut().limit = keys;
             async move { kv(channel).range(request).await }

@@ -1,11 +1,11 @@
-//! Writes to the destination in batches, as its only writer.
+//! Writes the changes of a copy from etcd to the destination in batches, as its only writer.
 //!
 //! Invariants:
 //! 1. Each batch reads the revision before it in the same transaction. If that is not the revision of the
 //!    last batch, another writer has been there. Only while a batch is retried can one go unnoticed, until
 //!    the final comparison.
-//! 2. A delayed attempt of a batch never overwrites a later batch: it requires that its keys are older than
-//!    itself.
+//! 2. A delayed attempt of a batch never overwrites a later batch: it requires that none of its keys has
+//!    changed since the batch before it.
 //! 3. Each change gets a revision above the one that it has at the source.
 
 use super::connection::{ALL, Connection, kv};
@@ -38,7 +38,7 @@ pub(super) struct Destination {
     revision: i64,
     /// The collection that the destination serves to etcd's clients.
     collection: String,
-    /// A key that neither end has.
+    /// A key that neither end has, which `seal` writes and deletes to create revisions.
     marker: Vec<u8>,
     /// The next batch, by key. `None` deletes the key.
     batch: BTreeMap<Vec<u8>, Option<KeyValue>>,
@@ -84,8 +84,8 @@ impl Destination {
     pub(super) async fn push(&mut self, kv: KeyValue, is_delete: bool) -> Result<(), Diagnostic> {
         let bytes = kv.key.len() + kv.value.len();
         let is_full = self.batch.len() >= BATCH_KEYS_MAX || self.batch_bytes + bytes > BATCH_BYTES_MAX;
-        // Otherwise the last change of a key would stand for all. That is right unless it is deleted and
-        // created again.
+        // A batch keeps only the last change of each key. A deletion must not be replaced by a put, or the
+        // key would keep its old create revision.
         if is_full || !is_delete && matches!(self.batch.get(&kv.key[..]), Some(None)) {
             self.flush().await?;
         }
@@ -196,9 +196,9 @@ impl Destination {
         Err(diverged("the destination has another writer", cause))
     }
 
-    /// Makes a last revision and compacts all before it, so that a watch that resumes from the source gets a
-    /// compaction error. That includes a watch from the revision after `source_revision`, so it takes two
-    /// revisions. Returns the last.
+    /// Compacts the destination, so that a client that resumes a watch with a revision of the source gets a
+    /// compaction error. That must include the revision after `source_revision`, so two more revisions are
+    /// made first. Returns the last one.
     pub(super) async fn seal(&mut self, source_revision: i64) -> Result<i64, Diagnostic> {
         let marker = KeyValue {
             key: self.marker.clone().into(),

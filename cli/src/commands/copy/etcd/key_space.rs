@@ -1,5 +1,8 @@
 //! Finds the collection that the destination's etcd API writes to, which its listener or its user chooses.
 //!
+//! No call names that collection. So a lease is granted through etcd's API, and then looked for in the ring's
+//! collections.
+//!
 //! Invariant: the copy changes no key and no revision before it knows that collection.
 
 use super::connection::Connection;

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. A mirrored lease does not expire while the copy runs. Its keys are deleted by the source's events, like
 //!    any others.
-//! 2. It is revoked only after the copy has passed the revision at which it was found to have ended, when it
-//!    has no keys left.
+//! 2. A lease that has ended at the source is revoked only after the copy has applied the source's deletions
+//!    of its keys.
 
 use super::connection::Connection;
 use super::diagnostics::diverged;
@@ -24,7 +24,7 @@ use tonic::{Code, Request, Response};
 
 /// The shortest TTL of the destination.
 const TTL_MIN_S: i64 = 2;
-/// For a lease that has ended at the source, but has keys at the revision that is being copied.
+/// The TTL for a lease that has ended at the source, but has keys at the revision that is being copied.
 const ENDED_TTL_S: i64 = 60;
 const RENEWAL_TICK: Duration = Duration::from_millis(100);
 const RENEWALS_PER_TTL: u32 = 4;
@@ -36,7 +36,7 @@ const CALLS_IN_FLIGHT_MAX: usize = 32;
 struct Mirrored {
     ttl: Duration,
     renewed: Instant,
-    /// A revision of the source by which it had ended.
+    /// A revision of the source by which the lease had ended. `None` while it exists there.
     ended_by: Option<i64>,
 }
 
@@ -129,7 +129,7 @@ impl Leases {
 
     /// Makes sure that a key can be attached to this lease. 0 stands for no lease.
     pub(super) async fn ensure(&self, id: i64) -> Result<(), Diagnostic> {
-        // Its id may have been granted again.
+        // A lease that had ended may have been granted again with the same id, so `ended_by` is cleared.
         if id == 0 || self.table.lock().await.get_mut(&id).map(|lease| lease.ended_by = None).is_some() {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! The steps of a copy from etcd: the first pass, applying changes, and the cut-over.
 //!
-//! Invariant: the keys by which locks and elections queue are created one by one in their original order,
-//! because their create revisions decide who is next.
+//! Invariant: *queue entries*, the keys by which locks and elections queue, are created one by one in their
+//! original order, because their create revisions decide who is next.
 
 use super::super::progress;
 use super::changes::Changes;
@@ -38,6 +38,7 @@ pub(super) struct Report {
     pub(super) changed: usize,
     pub(super) verified: usize,
     pub(super) leases: usize,
+    /// The last revision of the source that was applied, and the destination's revision at the end.
     pub(super) source_revision: i64,
     pub(super) revision: i64,
     /// Whether nothing but the end of leases changed the source during the cut-over.
@@ -81,6 +82,7 @@ impl Mirror {
         if options.overwrites {
             leases.adopt().await?;
         } else {
+            // Before anything is written, every key of the destination must equal the source's.
             let mut comparison = Comparison::new(&source, revision, &destination);
             while !comparison.is_past_destination().await?
                 && let Some(pair) = comparison.next().await?
@@ -92,7 +94,7 @@ impl Mirror {
         }
         let mut destination = Destination::open(destination, collection).await?;
         destination.raise_above(revision).await?;
-        // Nothing is revoked before the first pass has deleted its keys.
+        // With the revision 0, no lease is revoked: the first pass has to delete its keys first.
         leases.sync(0).await?;
         let changes = Changes::after(&source, source.revision().await?, false);
         let mut mirror = Mirror { source, destination, leases, changes, options, report: Report::default() };
@@ -136,7 +138,8 @@ impl Mirror {
                     self.destination.push(KeyValue { mod_revision: 0, ..kv }, true).await?;
                     continue;
                 }
-                // Even an equal entry may have another place in its queue.
+                // Even an equal entry may have another place in its queue, so it is deleted and created
+                // again.
                 Pair::Equal(kv) | Pair::Different(kv) | Pair::OnlyAtSource(kv) if is_queue_entry(&kv) => {
                     if is_present {
                         self.destination.push(kv.clone(), true).await?;

@@ -3,7 +3,9 @@
 //! etcd limits a response only by its number of keys, and any key may have the largest value, so pages must
 //! be short. But etcd also walks over all keys of a range to count them, which would make short pages take
 //! quadratic time. So a range ends with the keys that share a prefix with the last one. That prefix grows
-//! while the range has many keys, and shrinks when it has no more.
+//! while the range has many keys, and shrinks when it has no more. For example, if a large range returns
+//! `a/17` as its last key, the prefix grows from `a` to `a/`. After the last key under `a/`, the next page
+//! starts at `a0`, with the prefix `a`.
 //!
 //! Invariants:
 //! 1. The pages follow each other without a gap or an overlap.
