@@ -1,10 +1,14 @@
 //! Keeps a fault in force after its cause has ended, because relieving the faulty node may be what cured it.
+//!
+//! For example, a slow node loses its leaderships, and then looks fast because it is idle. It still counts as
+//! slow for a *hold time*, which grows with each recurrence.
 
 use crate::backoff::Backoff;
 use crate::time::Time;
 use core::time::Duration;
 
-/// How long a cause must last. The others have then reported whether they share it.
+/// How long a cause must last to put a fault in force. By then, the other nodes have reported whether they
+/// have the same problem.
 pub const ONSET: Duration = Duration::from_secs(3);
 /// The hold time starts over after this long without the cause.
 const FORGET_AFTER: Duration = Duration::from_hours(1);
@@ -12,27 +16,28 @@ const FORGET_AFTER: Duration = Duration::from_hours(1);
 /// A state that ends later than its cause. Each recurrence holds for the next delay of a [`Backoff`].
 #[derive(Debug, Default)]
 pub struct HoldDown {
-    /// Whether it is in force.
+    /// Whether the fault is in force.
     pub holds: bool,
     /// When the cause was last present.
     pub observed_at: Time,
     /// For how much longer the cause was present than absent, up to [`ONSET`].
     evidence: Duration,
+    /// How often the fault has ended, which selects the next hold time.
     recurrences: u32,
 }
 
 impl HoldDown {
-    /// Begins or prolongs it, without waiting for [`ONSET`].
+    /// Begins or prolongs the fault, without waiting for [`ONSET`].
     pub fn impose(&mut self, now: Time) {
         (self.holds, self.observed_at) = (true, now);
     }
 
-    /// Ends it, so that the next cause is a recurrence.
+    /// Ends the fault, so that the next cause is a recurrence.
     pub fn release(&mut self) {
         self.recurrences += u32::from(core::mem::take(&mut self.holds));
     }
 
-    /// Ends it if its time has passed, and returns whether it still holds.
+    /// Ends the fault if its hold time has passed, and returns whether it still holds.
     pub fn check(&mut self, now: Time, hold: Backoff) -> bool {
         if self.holds && now.since(self.observed_at) >= hold.delay(self.recurrences) {
             self.release();
@@ -42,7 +47,7 @@ impl HoldDown {
         self.holds
     }
 
-    /// Accounts for the time that has `passed` with or without the cause, and returns whether it holds.
+    /// Records whether the cause was present in the time that has `passed`. Returns whether the fault holds.
     pub fn update(&mut self, now: Time, passed: Duration, is_observed: bool, hold: Backoff) -> bool {
         if is_observed {
             (self.evidence, self.observed_at) = ((self.evidence + passed).min(ONSET), now);

@@ -12,8 +12,9 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// The low bits of an id that may mark its kind. A node of peer protocol 2 draws all 64 bits at random. The
-/// one in a million that looks durable is merely never proved dead.
+/// The low bits of an id that may mark its kind. A node of peer protocol 2 draws all 64 bits at random. One
+/// in a million of those ids looks durable by chance, with the only effect that its node is never proved
+/// dead.
 const KIND_MASK: u64 = 0xf_ffff;
 const DURABLE_MARK: u64 = 0xd_15c0;
 const GATEWAY_MARK: u64 = 0x6_a7e0;
@@ -40,7 +41,7 @@ impl NodeId {
     /// An id of this kind, made from random bits.
     pub fn new(kind: NodeKind, random: u64) -> NodeId {
         match kind {
-            // Both marks are even.
+            // Both marks are even, so an odd id has neither.
             NodeKind::Memory => NodeId(random | 1),
             NodeKind::Durable => NodeId(random & !KIND_MASK | DURABLE_MARK),
             NodeKind::Gateway => NodeId(random & !KIND_MASK | GATEWAY_MARK),

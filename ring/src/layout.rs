@@ -9,8 +9,9 @@ use crate::space::Space;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The versions of decided layouts are multiples of this. Folders of release 0.7 can hold undecided changes,
-/// in steps of one, and those are below every layout that is decided later.
+/// The versions of the layouts that consensus has decided are multiples of this. A data directory of release
+/// 0.7 can hold a layout that was changed without consensus, in steps of one. Every layout that is decided
+/// later is then higher.
 const DECIDED_VERSION_STEP: u64 = 1 << 16;
 
 /// The number of replicas that each partition should have.
@@ -46,6 +47,7 @@ impl TryFrom<u32> for Copies {
     type Error = InvalidCopies;
 
     fn try_from(number: u32) -> Result<Copies, InvalidCopies> {
+        // `Space::new` knows which numbers are valid.
         u8::try_from(number).ok().and_then(Space::new).as_ref().map(Copies::founding).ok_or(InvalidCopies)
     }
 }

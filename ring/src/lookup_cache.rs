@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A client request does not trigger a new lookup for a partition that was found less than this long ago.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// An older result may name nodes that have gone since.
+/// A result is used for this long. An older one may name nodes that have gone since.
 const RECENT: Duration = Duration::from_secs(5);
 
 /// The successors of a partition's own position.
@@ -31,7 +31,7 @@ impl LookupCache {
         recent.map_or(&[], |p| p.successors.as_slice())
     }
 
-    /// Queues a lookup for a partition, unless its cached result is recent.
+    /// Queues a lookup for a partition, unless one has succeeded within `REFRESH_INTERVAL_MIN`.
     pub fn request_lookup(&mut self, id: PartitionId, now: Time) {
         if self.placements.get(&id).is_none_or(|p| now.since(p.updated_at) >= REFRESH_INTERVAL_MIN) {
             self.pending.insert(id);

@@ -5,6 +5,10 @@
 //! a hint for routing and for replacing replicas: a wrong entry costs a hop or a replica move, never a wrong
 //! response.
 //!
+//! Any message from a member is *contact*, which shows that the member can send. An *answer* replies to a
+//! message of this node, and shows that the member can receive too. An *entry* is a node's row in the table,
+//! and its *incarnation* is that row's version number.
+//!
 //! Invariants:
 //! 1. Tables merge by union. Of two entries for a node, the higher (incarnation, state) wins, so all tables
 //!    that communicate converge.
@@ -202,13 +206,14 @@ impl Members {
     }
 
     /// Records that a large message from `from` is arriving, and acknowledges that. Pings and acks wait
-    /// behind it, so on a slow link neither end would see an answer in time. A member that cannot receive
-    /// soon stops sending any.
+    /// behind the message, so on a slow link neither end would see an answer in time. The message may count
+    /// as an answer, because a member that cannot receive soon stops sending large messages.
     pub fn record_activity(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
         let to = m.info.node;
         if m.is_in_ring() && !m.is_suspected {
             m.unanswered_since = None;
+            // No ping has the number 0, so this ack yields no sample of the round trip.
             self.send(to, Gossip::Ack { probe: 0, updates: Vec::new(), has_data: self.has_data });
         }
         self.record_contact(now, from);
@@ -218,7 +223,8 @@ impl Members {
     pub fn record_contact(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
         if m.is_overdue(&self.config, now) {
-            // Its answer may have been lost, or it was down when it was last pinged.
+            // Its messages no longer count as contact. It is pinged again, because its answer may have been
+            // lost, or it was down when it was last pinged.
             return if m.is_in_ring() {
                 self.probe(now, from)
             } else if m.info.state == MemberState::Dead {
@@ -230,9 +236,9 @@ impl Members {
         m.timeout_doublings = 0;
         let probe_state = m.probe_state.take();
         let was_probed = probe_state.is_some();
-        // A broken link to an unmonitored member is found only when a request already waits for it. If that
-        // member's own messages ended the probe, the search for a relay would be put off until its answer is
-        // overdue.
+        // Contact usually ends the probe. But a broken link to an unmonitored member is found only when a
+        // request already waits for that member. Its probe goes on, so that the search for a relay is not put
+        // off until its answer is overdue.
         if let Some(mut probe_state) = probe_state
             && m.unanswered_since.is_some()
             && !self.schedule.is_monitored(from)
@@ -326,6 +332,7 @@ impl Members {
         if id == self.me.node.id {
             return self.refute(info.incarnation, info.state);
         }
+        // Invariant 6. The sender's own entry is kept for its next answer.
         if let Some(m) = sender.and_then(|s| self.table.others.get_mut(&s.id))
             && m.is_overdue(&self.config, now)
             && info.state != MemberState::Left
@@ -353,6 +360,7 @@ impl Members {
             }
             MergeOutcome::Died => self.event(MemberEvent::Dead(id)),
             MergeOutcome::Left => self.event(MemberEvent::Left(id)),
+            // Such an entry is not passed on, or it would circulate forever.
             MergeOutcome::AddedGone => {
                 self.schedule.is_stale = true;
                 return;
@@ -362,6 +370,7 @@ impl Members {
         let change =
             if let MergeOutcome::Updated(change) = applied { change } else { EntryChange::Membership };
         self.schedule.is_stale |= change == EntryChange::Membership;
+        // The node that reported this member's death waits for the refutation, so it is spread as urgent.
         let is_refutation =
             self.table.others.get_mut(&id).is_some_and(|m| core::mem::take(&mut m.is_refutation_awaited));
         self.updates.push(id, if is_refutation { EntryChange::Membership } else { change });

@@ -1,7 +1,7 @@
 //! The partitions of the key space: P equal ranges of offsets, fixed when the ring is created.
 //!
-//! A key hashes to an offset, and the offset falls into one partition. In the scattered layout, a partition
-//! has one replica in each slot of the ring (symmetric replication).
+//! A key hashes to an offset (see `space`), and the offset falls into one partition. A partition's range of
+//! offsets is its *extent*.
 //!
 //! Invariants:
 //! 1. The partitions' extents tile the offsets: every offset is in exactly one.
@@ -103,7 +103,8 @@ impl Partitions {
         Extent::new(lo, lo.saturating_add(self.length_less_one()).min(self.space.whole().hi))
     }
 
-    /// The ring position of the partition's replica in `slot`: that of its first offset in the slot.
+    /// The position of the partition's first offset in `slot`, from which `compute_placement` finds a
+    /// replica.
     pub fn position(&self, partition: PartitionId, slot: Slot) -> Position {
         self.space.position(slot, self.first_offset(partition))
     }
@@ -119,6 +120,7 @@ impl Partitions {
         number * self.length_less_one() + number
     }
 
+    /// The length of an extent minus one. The length itself may be 2^128, which does not fit.
     fn length_less_one(&self) -> u128 {
         self.space.whole().hi >> self.count.trailing_zeros()
     }

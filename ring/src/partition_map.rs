@@ -70,12 +70,12 @@ impl<T> PartitionMap<T> {
         Some(*old)
     }
 
-    /// The number of values.
+    /// The number of values, without those of shared logs.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether the map is empty.
+    /// Whether no partition has a value.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

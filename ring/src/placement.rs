@@ -1,7 +1,8 @@
 //! Replica placement. [`Placement`] has the rules that know zones and memory limits. This file has the hash
-//! ring, and the order of the members in a ring with at most R nodes, which chooses the preferred leaders.
+//! ring, and a simpler rule that knows only positions. The simpler rule applies while no profile is known,
+//! and in a ring with at most R nodes, where it only orders the members and so chooses the preferred leaders.
 //!
-//! In that order, replica i of a partition belongs on the first live node clockwise from the partition's
+//! By that rule, replica i of a partition belongs on the first live node clockwise from the partition's
 //! position in slot i that holds no other replica of the partition. A node's load is therefore the arc from
 //! its predecessor to itself, and a partition's replicas are all on different nodes. This *target placement*
 //! is a hint that each node computes from the members it knows. A partition's log is the authority on its
@@ -27,7 +28,7 @@ use crate::partition::{PartitionId, Partitions};
 use crate::space::{Position, Space};
 use std::collections::BTreeMap;
 
-/// The live nodes, ordered by position. Each node has one position, and nodes may share one.
+/// The holders, ordered by position. Each node has one position, and nodes may share one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HashRing {
     /// Sorted by position, then by id.

@@ -1,8 +1,12 @@
 //! The ring's identifier space: R slots, each a copy of the same range of offsets.
 //!
-//! A key hashes to an offset. Its R replicas lie at that offset in each of the R slots, STEP apart (symmetric
-//! replication). An extent is an inclusive range of offsets, so the full range needs no special case even
-//! when STEP is 2^128 (R = 1).
+//! The space is a circle of nearly 2^128 positions, divided into R slots of STEP offsets each. R is the
+//! number of copies with which the ring was created, so that no key moves when that number changes. A key
+//! hashes to an offset, which decides its partition. The same offset in each slot gives R evenly spaced
+//! positions (symmetric replication).
+//!
+//! An extent is an inclusive range of offsets, so the full range needs no special case even when STEP is
+//! 2^128 (R = 1).
 //!
 //! Invariants:
 //! 1. `position(slot, offset)` increases with the lexicographic order of (slot, offset).
@@ -77,7 +81,8 @@ impl Space {
             1 => u128::MAX,
             3 | 4 | 5 | 7 => {
                 let (whole, rest) = (u128::MAX / u128::from(r), u128::MAX % u128::from(r));
-                // floor(2^128 / r) from 2^128 - 1, which fits.
+                // STEP is floor(2^128 / r), and 2^128 does not fit. STEP is `whole + 1` if r divides 2^128,
+                // and `whole` otherwise.
                 if rest == u128::from(r) - 1 { whole } else { whole - 1 }
             }
             _ => return None,

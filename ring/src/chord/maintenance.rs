@@ -1,5 +1,9 @@
 //! Ring maintenance: stabilise, rectify, fix fingers, and the self-lookups that join and merge rings.
 //!
+//! In a *self-lookup*, a node asks another for the nodes around its own position. A joining node finds its
+//! successor that way. A member repeats it through the *hosts* by which it joined, through lost peers and
+//! through fingers, because an answer that differs from its own view reveals a split ring.
+//!
 //! Source: Zave 2017, section 4; Stoica et al. 2001, section 4.4; Shafaat, Ghodsi, Haridi 2009.
 
 use super::{Chord, ChordMessage, ChordOutput, ChordPhase, LookupPurpose, Peer, SELF_LOOKUPS_MAX};
@@ -19,7 +23,7 @@ impl Chord {
         }
     }
 
-    /// Remembers an unresponsive peer for later probing. The list is bounded and evicts its last entry.
+    /// Remembers an unresponsive peer, which may be in a split-off part of the ring, for later self-lookups.
     pub(super) fn remember_lost(&mut self, peer: Peer) {
         self.lost.retain(|p| p.node.id != peer.node.id);
         self.lost.push_front(peer);
@@ -60,6 +64,7 @@ impl Chord {
         }
         let covers_ring = self.neighbours.covers_ring();
         let last = self.successors().last().filter(|_| !covers_ring);
+        // Fingers are needed only beyond the distance that the successor list covers.
         let reach = last.map_or(u128::MAX, |last| last.position.wrapping_sub(self.me.position));
         if let Some(finger) = self.fingers.next_to_fix(reach) {
             // In a stable ring the current finger confirms itself in one hop.
@@ -129,6 +134,8 @@ impl Chord {
         self.send_neighbours(from, query);
         let Some(position) = position else { return };
         let peer = Peer { node: from, position };
+        // Without a predecessor, any sender would count as closer. The sender is then queried below, because
+        // its successor list may show a nearer node.
         if self.predecessor().is_some() && self.neighbours.rectify(peer) {
             self.on_change(now);
         }
@@ -143,7 +150,8 @@ impl Chord {
         self.consider_neighbour(now, peer);
     }
 
-    /// Handles a peer's neighbours. The peer is alive, so it is adopted if it is the closest on either side.
+    /// Handles a peer's predecessor (`before`) and successors (`after`). The peer is alive, so it is adopted
+    /// if it is the closest on either side.
     pub(super) fn on_neighbours(&mut self, now: Time, peer: Peer, before: Option<Peer>, after: &[Peer]) {
         let first = self.neighbours.first();
         if self.neighbours.is_best_successor(&peer) {
@@ -151,6 +159,7 @@ impl Chord {
                 self.is_list_changed = true;
                 self.on_change(now);
             }
+            // The new successor does not know the displaced one, so the two may be in separate rings.
             if let Some(old) = first
                 && !self.successors().contains(&old)
             {
@@ -158,6 +167,7 @@ impl Chord {
             }
         }
         if !self.is_member() {
+            // The join is complete. The next query carries this node's position, and so announces it.
             self.phase = ChordPhase::Member;
             self.stabilise_timer.reset(now);
             self.query_neighbours(now, peer);

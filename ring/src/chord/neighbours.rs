@@ -14,6 +14,7 @@ use crate::space::Position;
 #[derive(Clone, Debug)]
 pub(super) struct Neighbours {
     me: Peer,
+    /// The most successors that are kept.
     length: usize,
     predecessor: Option<Peer>,
     successors: Vec<Peer>,
@@ -78,6 +79,7 @@ impl Neighbours {
             last = rank;
             successors.push(*peer);
         }
+        // The list is complete if this node is the first entry of `rest` that was not taken.
         self.covers_ring = rest.get(successors.len() - 1).is_some_and(|p| p.node.id == self.me.node.id);
         let is_new = successors != self.successors;
         self.successors = successors;
@@ -109,10 +111,13 @@ impl Neighbours {
             all.sort_unstable_by_key(|p| p.rank_from(position));
             return Some(PositionNeighbours { predecessor: all.last().copied(), successors: all });
         }
+        // The position lies between the predecessor and this node.
         if self.predecessor.is_some_and(|p| self.me.rank_from(position) < p.rank_from(position)) {
             let successors = [self.me].iter().chain(&self.successors).take(self.length).copied().collect();
             return Some(PositionNeighbours { predecessor: self.predecessor, successors });
         }
+        // Otherwise it may lie between two adjacent nodes of the list. Near the list's end, too few
+        // successors follow it, and the lookup has to go on to a closer node.
         let chain = [self.me].into_iter().chain(self.successors.iter().copied());
         let (nth, (before, _)) = chain
             .zip(&self.successors)

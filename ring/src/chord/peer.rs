@@ -16,7 +16,8 @@ pub struct Peer {
     pub position: Position,
 }
 
-/// A sort key for the clockwise order from some peer. It is only compared, never used in arithmetic.
+/// A sort key for the clockwise order from some peer. It is only compared, never used in arithmetic. Its
+/// fields are whether the node is a full circle away, its distance, and its id.
 pub(super) type Rank = (bool, u128, NodeId);
 
 impl Peer {

@@ -8,6 +8,7 @@ use core::time::Duration;
 #[derive(Clone, Debug)]
 pub(super) struct NeighbourQueries {
     open: Vec<NeighbourQuery>,
+    /// The id of the latest query. Ids start at 1, because 0 marks an unsolicited reply.
     last: u64,
     pub(super) reply_timeout: Duration,
     tries_max: u32,

@@ -31,6 +31,7 @@ impl Chord {
         before
     }
 
+    /// Starts the lookup with the id `lookup`. It queries `via` first, and then the closest known nodes.
     pub(super) fn start_lookup(
         &mut self,
         now: Time,
@@ -82,6 +83,7 @@ impl Chord {
                 }
             }
             LookupPurpose::OwnPosition => {
+                // The node through which the lookup began has answered, so it is no longer lost.
                 self.lost.retain(|p| p.node.id != lookup.first);
                 let next = successors.iter().find(|p| p.node.id != self.me.node.id).copied();
                 self.on_self_lookup_done(now, predecessor, next);

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
     /// Whether it has just started, and waits for under-replicated partitions to get their replicas back.
+    /// This is unrelated to the restore of a backup.
     pub is_restoring: bool,
     /// The members of all claimed partitions, in ascending order.
     nodes: Vec<NodeId>,
@@ -30,7 +31,8 @@ impl Claims {
         Claims { is_restoring, nodes, groups }
     }
 
-    /// Each set of members, with those of its partitions that a ring of `partitions` has.
+    /// Each set of members with its partitions. Claims come from peers, so a set with an invalid index and
+    /// the ids from `partitions` on are left out.
     pub fn groups(&self, partitions: u32) -> impl Iterator<Item = (Vec<NodeId>, Vec<PartitionId>)> {
         self.groups.iter().filter_map(move |(indexes, set)| {
             let members = indexes.iter().map(|i| self.nodes.get(*i).copied()).collect::<Option<_>>()?;

@@ -48,7 +48,7 @@ pub enum Disk {
     Failed,
 }
 
-/// How far a caller has to rely on a member's vote.
+/// How sure a caller has to be that a member votes, from the weakest requirement to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vote {
     /// It is not known to be down. That includes a node that is not in the member table.
@@ -99,7 +99,7 @@ pub struct MemberCondition {
     pub avoids_leading: bool,
     /// Whether it has yet to get its replicas up to date, or to learn how far it is from the others.
     pub is_catching_up: bool,
-    /// Whether it has restarted within its hold-down time.
+    /// Whether it has restarted recently. That period grows while it keeps restarting.
     pub has_restarted: bool,
     /// Whether [`find_degraded`](super::find_degraded) lists it.
     pub is_degraded: bool,
@@ -160,14 +160,15 @@ impl MemberCondition {
         self.is_proved_dead || self.life == Life::Left || self.contact == Contact::Gone
     }
 
-    /// Whether a leader of this rank should hand over to it. Only an urgent handover goes to one that is
-    /// catching up.
+    /// Whether a leader of this rank should hand over to the member. Only a leader that is worse than
+    /// degraded hands over to a member that is catching up.
     pub fn can_succeed(self, leader: LeaderRank) -> bool {
         self.rank() < leader && (leader > LeaderRank::Degraded || !self.is_catching_up)
     }
 
-    /// The order in which members should lead now, lowest first. One that is catching up precedes only those
-    /// that would hand over to it.
+    /// The order in which members should lead now, lowest first. The first field makes all ranks up to
+    /// `Degraded` equal, so that among those, a member that is catching up comes last. It still precedes the
+    /// worse ranks, which would hand over to it.
     pub fn leader_key(self) -> (LeaderRank, bool, LeaderRank) {
         (self.rank().max(LeaderRank::Degraded), self.is_catching_up, self.rank())
     }

@@ -39,8 +39,11 @@ pub fn find_degraded<'a>(all: impl Iterator<Item = &'a MemberInfo> + Clone) -> V
     all.filter_map(|m| Some((m.node, why(m)?))).collect()
 }
 
-/// Whether the bottleneck of some full link is at this node. It is at the end that has full links with more
-/// members. In a tie it is at the receiver, since the sender's other followers get the same entries.
+/// Whether the bottleneck of some full link is at this node. A link is full if it has a lasting backlog, and
+/// `links` has the sender and the receiver of each.
+///
+/// The bottleneck is at the end that has full links with more members. In a tie it is at the receiver, since
+/// the sender's other followers get the same entries.
 pub fn is_behind_full_link(me: NodeId, links: &[(NodeId, NodeId)]) -> bool {
     let peers = |id: NodeId| {
         let both_ways = links.iter().flat_map(|(from, to)| [(*from, *to), (*to, *from)]);

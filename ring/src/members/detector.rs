@@ -1,9 +1,12 @@
 //! Timing of the failure detector: when to ping, probe indirectly, suspect a member and declare it dead.
 //!
-//! A member is *being probed* from the first unanswered ping until there is contact again, or until it
-//! answers if it is neither monitored nor has a detour. Its silence counts from the last contact, but from at
-//! most three steps before probing began, so a member is never suspected for a period in which it was not
-//! pinged.
+//! A member is *being probed* from the first unanswered ping until there is contact again. If it is not
+//! monitored (see `probing`) and has no detour (see `detours`), only an answer ends the probing. Its
+//! *silence* counts from the last contact, but from at most three of the detector's steps before probing
+//! began, so a member is never suspected for a period in which it was not pinged.
+//!
+//! With the default settings and a round trip of 10 ms, a member is suspected after 530 ms of silence, or 280
+//! ms after its connection broke. It is declared dead after 930 ms of silence.
 //!
 //! Invariants:
 //! 1. A member is suspected only after unanswered direct probes, and unanswered indirect probes if there is
@@ -177,9 +180,10 @@ impl ProbeState {
         is_new
     }
 
-    /// How the silence counts until the member is suspected.
+    /// How the member is rated while it is not yet suspected.
     pub(super) fn contact(&self, config: &DetectorConfig, now: Time) -> Contact {
-        // Pings are repeated after at most a second, when the first ack may still be on its way.
+        // A ping is repeated after at most a second, so a second ping does not show that the first ack is
+        // late.
         let is_late = now.since(self.began) >= self.round_trip.unwrap_or_default() * 5 / 4;
         if self.pings >= 2 && now.since(self.silent_since) >= config.suspect_after + allowance(None) {
             Contact::Overdue
@@ -216,7 +220,8 @@ impl ProbeState {
     ) -> ProbeVerdict {
         // A member that has never answered and takes no connection gets no benefit of the doubt.
         let round_trip = self.round_trip.or(self.disconnected_at.map(|_| Duration::ZERO));
-        // Earlier pings have used up part of a long allowance. The retries keep theirs.
+        // Pings that were unanswered before probing began have used up part of the allowance. At least the
+        // allowance for the capped round trip of `for_retries` remains.
         let waited = self.unanswered_since.map_or(Duration::ZERO, |since| self.began.since(since));
         let allowance =
             allowance(round_trip).saturating_sub(waited).max(allowance(round_trip.map(for_retries)));

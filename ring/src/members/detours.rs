@@ -33,7 +33,7 @@ pub(super) struct Detour {
     /// When something last arrived through that relay.
     heard_at: Time,
     since: Time,
-    /// The direct pings since an ack has been overdue.
+    /// The direct pings without an ack, not counting those of the detour's first two round trips.
     pings: u32,
 }
 
@@ -49,9 +49,9 @@ impl Members {
         self.relay_candidates = candidates;
     }
 
-    /// Records that a message or an ack from `member` has arrived through `via`. A slow relay keeps
-    /// delivering its backlog after it was replaced, and its acks overtake that backlog. So it returns only
-    /// if the better one has fallen silent.
+    /// Records that a message or an ack from `member` has arrived through `via`, which becomes its relay. A
+    /// better relay stays unless it has fallen silent, because a slow relay keeps delivering its backlog
+    /// after it was replaced.
     pub fn record_detour(&mut self, now: Time, member: NodeId, via: NodeId) {
         let has_better = self.detours.get(&member).is_some_and(|d| {
             self.is_better_relay(d.via, via) && now.since(d.heard_at) < self.config.suspect_after
@@ -117,7 +117,8 @@ impl Members {
         self.get(detour.via).filter(|_| self.is_live(detour.via)).map(|m| m.info.node)
     }
 
-    /// The usual round trip to a member, or an upper bound if messages to it take a detour.
+    /// The usual round trip to a member, or an upper bound if messages to it take a detour. That bound
+    /// assumes that the relay is no farther from the member than by way of this node.
     pub fn round_trip(&self, member: NodeId) -> Option<Duration> {
         let direct = self.get(member)?.round_trip;
         let to_relay = self.relay_to(member).and_then(|via| self.get(via.id)?.round_trip);
@@ -136,6 +137,7 @@ impl Members {
     pub fn out_of_reach(&self, now: Time) -> impl Iterator<Item = &Member> {
         self.iter().filter(move |m| {
             let contact = m.probe_state.as_ref().map(|p| p.contact(&self.config, now));
+            // `timeout_doublings` counts the deaths that only gossip has refuted.
             let is_refuted = m.timeout_doublings > 0 && contact >= Some(Contact::Silent);
             // Probing starts over with each further death and refutation.
             let is_refuted_again = m.timeout_doublings > 1 && now.since(m.since) < self.config.suspect_after;
@@ -148,7 +150,8 @@ impl Members {
 
     /// Pings each member with a detour directly, and probes those that have fallen silent.
     pub(super) fn check_detours(&mut self, now: Time) {
-        // A node that cannot receive reports false deaths, and their refutation cannot cross the broken link.
+        // The detour outlasts a death for a while. A node that cannot receive reports false deaths, and their
+        // refutation cannot cross the broken link.
         let grace = self.config.dead_after * GRACE_TIMEOUTS;
         let may_return = |m: &Member| m.info.state == MemberState::Dead && now.since(m.since) < grace;
         self.detours

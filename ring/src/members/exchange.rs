@@ -1,4 +1,5 @@
-//! Handling of gossip messages: pings, acks, indirect probes and anti-entropy.
+//! Handling of gossip messages: pings, acks, indirect probes and anti-entropy, in which two nodes compare
+//! their tables. A *digest* lists the incarnation and state of each entry of the sender's table.
 //!
 //! Invariants:
 //! 1. A digest is answered with at most one table and one digest. Digests are rate-limited per node, so every
@@ -18,6 +19,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub(super) struct RelayedProbe {
     requester: NodeRef,
+    /// The requester's sequence number, which the indirect ack echoes.
     probe: u64,
     target: NodeId,
     expires: Time,
@@ -40,6 +42,7 @@ impl Members {
                 self.apply_updates(now, from, updates);
                 let updates = self.updates_for(from.id);
                 self.send(from, Gossip::Ack { probe, updates, has_data: self.has_data });
+                // The reply to a digest contains the unknown sender's entry.
                 if self.get(from.id).is_none() {
                     self.send_digest(now, from);
                 }
@@ -99,6 +102,7 @@ impl Members {
     }
 
     fn on_indirect_ack(&mut self, now: Time, from: NodeRef, probe: u64, target: NodeId) {
+        // An ack matters to a detour even if no probe waits for it, as after `seek_better_relay`.
         if self.improves_detour(target, from.id)
             || self.detour_via(target).is_some_and(|via| via.id == from.id)
         {
@@ -177,6 +181,7 @@ impl Members {
             return Vec::new();
         }
         let members = self.table.others.len() + 1;
+        // As in SWIM, the transmissions of an update grow with the logarithm of the ring's size.
         let sends_max = 3 * (usize::BITS - members.leading_zeros()) + 3;
         // A member sends its changes to all that it monitors, which in a small ring leaves little to pass on.
         let report_sends_max = if members <= self.config.monitor_all_max { 3 } else { sends_max };

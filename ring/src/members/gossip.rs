@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. An update is sent a bounded number of times. Anti-entropy repairs any remaining loss.
-//! 2. Membership changes are sent before reports. Within each class, the least sent update goes first.
+//! 2. Membership changes are sent before other changes, which are called reports (see `EntryChange`). Within
+//!    each class, the least sent update goes first.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 4.1 (dissemination by piggybacking).
 
@@ -93,6 +94,7 @@ impl Gossip {
 pub(super) struct UpdateQueue {
     /// (whether it is only a report, number of transmissions, member).
     queue: BTreeSet<(bool, u32, NodeId)>,
+    /// The first two fields of each member's item in `queue`, by which that item is found.
     priorities: BTreeMap<NodeId, (bool, u32)>,
 }
 

@@ -1,9 +1,10 @@
-//! Which members hold replicas.
+//! Which members hold replicas. A member has a *place* while it is in the hash ring.
 //!
 //! Invariants:
-//! 1. A durable member that is absent (declared dead) keeps its place for `replace_after`. That time starts
-//!    again whenever it gets further in reading its data directory. It ends for good when a durable member is
-//!    leaving, or when no partition has the absent one as a member.
+//! 1. A durable member that is absent (declared dead) keeps its place for a *grace period* of
+//!    `replace_after`. That period starts again whenever the member gets further in reading its data
+//!    directory. It ends for good when a durable member is leaving, or when no partition has the absent one
+//!    as a member.
 //! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then,
 //!    absent members keep their places for good, because only a durable node may replace a durable one.
 //! 3. Gateways hold no replicas.
@@ -25,6 +26,7 @@ impl Members {
         replicas: usize,
         replace_after: Duration,
     ) -> Option<HashRing> {
+        // An absent member's grace period can end without a change to the table.
         if !core::mem::take(&mut self.table.has_changed) && self.absent().next().is_none() {
             return None;
         }
@@ -39,6 +41,7 @@ impl Members {
         if holders.iter().filter(|m| m.impairment().is_none()).count() >= replicas {
             holders.retain(|m| !m.wants_replacement());
         }
+        // Invariant 2, and otherwise invariant 1.
         if holders.len() + self.absent().count() < replicas {
             holders.extend(self.absent().map(|m| &m.info).chain(memory.iter().copied().filter(is_staying)));
         } else {

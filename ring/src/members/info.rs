@@ -113,7 +113,7 @@ impl MemberInfo {
         let MemberInfo { incarnation, keys, bytes, load, .. } = *earlier;
         let has_new_figures = (self.keys, self.bytes, self.load) != (keys, bytes, load);
         let is_rest_equal = MemberInfo { incarnation, keys, bytes, load, ..self.clone() } == *earlier;
-        // A node's second incarnation confirms its join.
+        // A node's second incarnation confirms its join, so it is spread even if only its figures are new.
         if has_new_figures && is_rest_equal && incarnation > 1 {
             EntryChange::Figures
         } else {
@@ -150,7 +150,8 @@ struct Encoded {
     packet_bytes_max: u16,
 }
 
-/// The first two variants have the encoding of protocol 2's optional client address.
+/// The first two variants have the encoding of protocol 2's optional client address. The others carry the
+/// fields that later protocols have added, in the only place where the encoding can grow.
 #[derive(Serialize, Deserialize)]
 enum Optional {
     None,

@@ -12,8 +12,8 @@ pub struct Leadership {
     pub fitness: Fitness,
     /// The partitions that it leads.
     pub claims: Claims,
-    /// Whether it has dropped an index for lack of memory, so that it scans for the finds that it serves as
-    /// leader.
+    /// Whether it has dropped an index of documents for lack of memory, so that the finds that it serves as
+    /// leader have to scan.
     pub lacks_index: bool,
 }
 
@@ -28,7 +28,8 @@ pub struct Fitness {
     pub distance_ms: Option<u16>,
     /// How long its syncs usually take.
     pub sync_ms: u16,
-    /// The members to which its link has a lasting backlog. A member cannot see that it receives slowly.
+    /// The members to which its link has a lasting backlog. The sender reports these *full links*, because a
+    /// member cannot see that it receives slowly.
     pub full_links: Vec<NodeId>,
 }
 

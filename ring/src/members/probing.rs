@@ -1,7 +1,8 @@
 //! The failure detector's periodic step: probing, suspicion, dissemination and anti-entropy.
 //!
-//! In a small ring every member is monitored. In a large ring the neighbours by position are, plus an
-//! occasional random member. A monitored member that does not respond is probed again at every step.
+//! A *monitored* member is pinged whenever it is silent. In a small ring every member is monitored. In a
+//! large ring the neighbours by position are, and a random member is pinged now and then. A member that does
+//! not respond is probed again at every step.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 3; Dadgar, Phillips, Currey 2018, Lifeguard.
 
@@ -26,9 +27,12 @@ const MASS_JOIN_TIMEOUT_DOUBLINGS: u32 = 3;
 /// The deadlines and targets of the periodic tasks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProbeSchedule {
+    /// The earliest time of the next step. `None` while the detector is stopped.
     step: Option<Time>,
+    /// When urgent updates are next sent to random members.
     round: Time,
     digest: Time,
+    /// When the next dead member is pinged, and the detours are checked.
     dead_probe: Time,
     /// When the next replaced member is probed.
     replaced_probe: Time,
@@ -222,8 +226,8 @@ impl Members {
             let Some(m) = self.table.others.get_mut(&id) else { continue };
             let Some(probe_state) = m.probe_state.as_mut() else { continue };
             probe_state.round_trip = round_trip;
-            // Only a monitored member has been pinged again and again, and a returned one could not answer
-            // earlier.
+            // Earlier pings shorten the allowance for the round trip. They count only for a monitored member,
+            // which has been pinged again and again, and only since its return if it was dead.
             probe_state.unanswered_since = m
                 .unanswered_since
                 .filter(|_| self.schedule.monitored.contains(&id))
@@ -422,6 +426,8 @@ impl Members {
         }
     }
 
+    /// Pings a member with the entry that calls it dead. Returns false if it is unknown, or was told
+    /// recently.
     fn send_death_notice(&mut self, now: Time, about: MemberInfo) -> bool {
         let Some(m) = self.table.others.get_mut(&about.node.id) else { return false };
         if m.death_notice_sent_at.is_some_and(|k| now.since(k) < self.config.dead_probe_interval) {
@@ -490,6 +496,7 @@ impl Members {
         for attempt in 0..4 * count {
             let i = Members::random_index(&mut self.rng, n);
             let Some(id) = self.schedule.members.get(i).copied() else { break };
+            // The last quarter of the attempts accepts any member.
             let is_fit = self
                 .get(id)
                 .is_some_and(|m| self.answers_directly(m) || attempt >= 3 * count && m.is_in_ring());

@@ -11,8 +11,8 @@ use crate::time::Time;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-/// What timeouts assume for a round trip that has not been measured: 600 ms, and a share of setting up the
-/// connection.
+/// What timeouts assume for a round trip that has not been measured. It is 600 ms for the link, and a margin
+/// for setting up the connection.
 pub const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(800);
 
 /// The most unanswered pings that are remembered.
@@ -23,15 +23,15 @@ const SAMPLES_MIN: usize = 3;
 const SAMPLES_MAX: usize = 5;
 /// Longer samples count as this long, which bounds every timeout that allows for round trips.
 const SAMPLE_MAX: Duration = Duration::from_secs(2);
-/// A sample that exceeds twice the median by this much is either a stall or a new route.
+/// A sample that exceeds twice the median by this much is a *jump*: either a stall or a new route.
 const JUMP_MIN: Duration = Duration::from_millis(100);
 /// The distance is the minimum of the current period and the one before.
 const DISTANCE_PERIOD: Duration = Duration::from_secs(6);
 
 /// The round trip to allow for before something is tried again, or by another way.
 ///
-/// A link that congests and then breaks keeps its last estimate. Unlike a suspicion, an early retry does no
-/// harm.
+/// It is capped, because a link that congests and then breaks keeps its last, long estimate. Unlike an early
+/// suspicion, an early retry does no harm.
 pub fn for_retries(round_trip: Duration) -> Duration {
     round_trip.min(ROUND_TRIP_ASSUMED)
 }
@@ -39,6 +39,7 @@ pub fn for_retries(round_trip: Duration) -> Duration {
 /// The latest round trips to a member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrips {
+    /// The sequence number and time of each unanswered ping.
     in_flight: VecDeque<(u64, Time)>,
     samples: VecDeque<Duration>,
     has_jumped: bool,
@@ -60,6 +61,7 @@ impl RoundTrips {
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) -> Option<Duration> {
         let (_, sent) = self.in_flight.iter().find(|(p, _)| *p == probe)?;
         let sample = now.since(*sent).min(SAMPLE_MAX);
+        // The other pings overlap this one (invariant 1).
         self.in_flight.clear();
         if self.samples.is_empty() {
             (self.period_began, self.minima) = (now, [sample; 2]);

@@ -1,4 +1,5 @@
-//! The member table: one entry per known node, and the rule for merging entries.
+//! The member table: one entry per known node, and the rule for merging entries. Here a node is *gone* if it
+//! is dead or has left.
 //!
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
@@ -32,7 +33,8 @@ pub struct Member {
     pub was_leaving: bool,
     /// Whether `last_contact` was a message or an indirect ack, as opposed to gossip.
     pub(super) is_contact_first_hand: bool,
-    /// Whether this node has rejected a report of its death, whose sender waits for its next entry.
+    /// Whether this node has rejected a report of the member's death. The reporter waits for the member's
+    /// next entry.
     pub(super) is_refutation_awaited: bool,
     pub(super) probe_state: Option<ProbeState>,
     /// When it was last pinged.
@@ -55,7 +57,7 @@ pub struct Member {
     pub(super) loaded: Option<(u64, Time)>,
     /// Whether the ring has begun to replace it in this absence, before its grace period ended.
     pub(super) has_lost_place: bool,
-    /// Whether no partition has it as a member, as the caller last said in this absence.
+    /// Whether no partition has it as a member, according to the latest `set_replaced` in this absence.
     pub(super) holds_nothing: bool,
 }
 
@@ -107,7 +109,7 @@ impl Member {
     }
 
     /// Whether it is absent, but not for long enough to be replaced. If it was absent before this node knew
-    /// of it, it probably has been replaced.
+    /// of it, it probably has been replaced, and gets no grace period.
     pub fn is_in_grace_period(&self, now: Time, replace_after: Duration) -> bool {
         let since = self.loaded.map_or(self.since, |(_, at)| at);
         self.is_absent() && !self.is_second_hand && !self.has_lost_place && now.since(since) < replace_after
@@ -127,7 +129,8 @@ impl Member {
 
     /// Whether it has left pings unanswered for so long that its other messages no longer count as contact.
     pub(super) fn is_overdue(&self, config: &DetectorConfig, now: Time) -> bool {
-        // This only starts a probe, whose verdict has the rest of the allowance.
+        // Less than the whole allowance suffices here. Being overdue only starts a probe, whose verdict waits
+        // for the rest.
         let round_trip = self.round_trip.unwrap_or_default();
         let timeout = || config.answer_timeout().max(round_trip + for_retries(round_trip));
         self.unanswered_since.is_some_and(|since| now.since(since) >= timeout())
@@ -205,7 +208,8 @@ impl MemberTable {
     /// Merges an entry if it is newer than the local one.
     pub(super) fn apply(&mut self, config: &DetectorConfig, now: Time, info: MemberInfo) -> MergeOutcome {
         let Some(m) = self.others.get_mut(&info.node.id) else { return self.insert(config, now, info) };
-        // An entry that was loaded from disk lacks the parts that are not stored.
+        // An entry that was loaded from disk lacks health and leadership. An entry of equal rank may add
+        // them.
         let adds_part = info.health.is_some() && m.info.health.is_none()
             || info.leadership.is_some() && m.info.leadership.is_none();
         if rank(&info) < rank(&m.info) || rank(&info) == rank(&m.info) && !adds_part {
@@ -232,12 +236,13 @@ impl MemberTable {
         match (was_in, m.info.state) {
             (true, MemberState::Alive | MemberState::Leaving) => MergeOutcome::Updated(change),
             (false, MemberState::Alive | MemberState::Leaving) => {
+                // Others reach the member while this node does not, so its next death is declared later.
                 if now.since(m.last_contact) >= config.suspect_after {
                     m.timeout_doublings = m.timeout_doublings.saturating_add(1);
                     m.is_contact_first_hand = false;
                 }
-                // Its pings stay unanswered: a node that cannot send would otherwise believe each such
-                // report.
+                // `unanswered_since` stays set. If this node cannot send, it would otherwise trust the
+                // member's messages again after each such report.
                 m.last_contact = now;
                 MergeOutcome::Returned
             }

@@ -1,4 +1,5 @@
-//! Assigns replicas and leaders to nodes: consistent hashing with bounded loads. There are two rules.
+//! Assigns replicas and leaders to nodes: consistent hashing with bounded loads. A node's *share* is the
+//! number of replicas that it should hold, and its *bound* is slightly above that. There are two rules.
 //!
 //! *Successors.* The partitions take turns. Each walks clockwise from its position, and takes the first nodes
 //! that are below their bounds and that the failure domains admit. A node therefore shares partitions only
@@ -57,7 +58,7 @@ impl Permutation {
 
 struct Assignment {
     replicas: usize,
-    /// R places for each partition, of which `filled` are in use.
+    /// R places for each partition, which hold indexes of nodes. Partition p uses its first `filled[p]`.
     members: Vec<usize>,
     filled: Vec<usize>,
     /// The number of replicas of each node.
@@ -120,6 +121,7 @@ impl Assignment {
             clockwise[first..].iter().chain(&clockwise[..first])
         };
         // With reversed bits, the turns go round the circle evenly, so all nodes fill up at the same pace.
+        // Eight partitions take their turns in the order 0, 4, 2, 6, 1, 5, 3, 7.
         let turns = (0..partitions.count()).map(|turn| {
             PartitionId(turn.reverse_bits().unbounded_shr(32 - partitions.count().trailing_zeros()))
         });
@@ -136,6 +138,7 @@ impl Assignment {
         }
         self.fill_remaining(domains, shares);
         // Early partitions may have used up small zones, without which the later ones cannot be completed.
+        // Nodes that have therefore exceeded their bounds pass replicas on.
         for (id, place) in turns.rev().flat_map(|id| (0..replicas).map(move |place| (id, place))) {
             let old = self.members_of(id.index())[place];
             if self.held[old] <= bounds[old] {
@@ -164,6 +167,7 @@ impl Assignment {
         let orders: Vec<Permutation> = nodes.iter().map(|id| Permutation::new(*id, partitions)).collect();
         let bounds = bounds(shares, BOUND_PERCENT);
         let intervals: Vec<u64> = shares.iter().map(|share| TURN_TIME / share).collect();
+        // A node's first turn comes after a pseudo-random fraction of its interval.
         let first_turn = |node: usize| Reverse(((intervals[node] * (mix(nodes[node].0) >> 48)) >> 16, node));
         let mut turns: BinaryHeap<_> = (0..nodes.len()).map(first_turn).collect();
         let mut turns_taken = vec![0; nodes.len()];
@@ -197,7 +201,9 @@ impl Assignment {
         }
     }
 
-    /// A partition is led by its earliest member that does not yet lead its part, one in R, of its replicas.
+    /// Moves each partition's preferred leader to place p mod R. A node should lead about one in R of the
+    /// partitions that it holds. Round i tries the member at place i of each partition without a leader, and
+    /// a last round takes the member that exceeds its bound the least.
     fn choose_leaders(&mut self) {
         let divisor = 100 * u64::try_from(self.replicas).unwrap_or(1);
         let bounds: Vec<u64> =

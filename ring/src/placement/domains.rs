@@ -31,11 +31,12 @@ pub(super) struct Domains {
     /// The most replicas of a partition in one process, and in one zone.
     per_process_max: usize,
     per_zone_max: usize,
-    /// How many zones have `per_zone_max` replicas of a partition.
+    /// How many zones have `per_zone_max` replicas of a partition. For example, five replicas in three large
+    /// zones are spread as 2 + 2 + 1, so both this and `per_zone_max` are 2.
     fullest_zones: usize,
 }
 
-/// A claim on a part of a total.
+/// What a zone, a process or a node asks of `apportion`. This is unrelated to a leader's claim.
 struct Claim {
     weight: u128,
     min: u64,
@@ -73,6 +74,7 @@ impl Domains {
         if in_process >= self.per_process_max || in_zone >= self.per_zone_max || members.contains(&node) {
             return false;
         }
+        // The node may bring its zone to `per_zone_max` only while fewer than `fullest_zones` are there.
         let in_fullest = || members.iter().filter(|m| zone_count(**m) == self.per_zone_max).count();
         in_zone + 1 < self.per_zone_max
             || self.per_zone_max == 1
@@ -98,6 +100,7 @@ impl Domains {
             min: 0,
             max: of_all(nodes.len().min(self.per_process_max)),
         };
+        // The replicas are divided among the zones, then among a zone's processes, then among their nodes.
         let mut shares = vec![0; profiles.len()];
         for (zone, share) in
             self.zones.iter().zip(apportion(of_all(replicas), self.zones.iter().map(zone_claim)))
@@ -124,7 +127,8 @@ fn least_limit(sizes: impl Iterator<Item = usize> + Clone, replicas: usize) -> u
 }
 
 /// Divides `total` in proportion to the weights, within each claim's bounds. Each round fixes the claims that
-/// are out of bounds on the side with the larger violation, and divides the rest again.
+/// are out of bounds on the side with the larger violation, and divides the rest again. For example, 90 with
+/// the weights 1, 1, 4 and a `max` of 40 is first divided as 15, 15, 60, and then as 25, 25, 40.
 fn apportion(mut total: u64, claims: impl Iterator<Item = Claim>) -> Vec<u64> {
     let mut open: Vec<(usize, Claim)> = claims.enumerate().collect();
     let mut shares = vec![0; open.len()];

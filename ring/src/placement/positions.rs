@@ -37,6 +37,7 @@ pub fn choose_balanced_position<'a>(
     let in_zone: HashRing = hash_ring.iter().filter(|(_, n)| zone_of(n.id) == zone_of(new)).collect();
     let is_by_zone = zones.is_some_and(|zones| zones.len() <= copies.count()) && !in_zone.is_empty();
     let arcs = arcs(partitions.space(), if is_by_zone { &in_zone } else { hash_ring });
+    // An arc that is d places away counts 1/(d+1)² of its length. The shift keeps the sum from overflowing.
     let with_neighbourhood = |i: usize| -> u128 {
         let length = |i: usize| arcs[i % arcs.len()].1 >> 8;
         let distances = (1..=NEIGHBOURHOOD_ARCS.min(arcs.len() / 2)).zip(2u128..);
@@ -49,7 +50,7 @@ pub fn choose_balanced_position<'a>(
     position_in(arc, hash_ring, partitions.space(), random)
 }
 
-/// The index of a weight that lacks at most one part in 64 of the highest.
+/// The index of a random weight among those that are within 1/64 of the highest.
 fn one_of_highest(weights: &[u128], random: u64) -> Option<usize> {
     let highest = *weights.iter().max()?;
     let best: Vec<usize> = (0..weights.len()).filter(|i| weights[*i] >= highest - highest / 64).collect();
@@ -65,6 +66,7 @@ fn position_in(
     random: u64,
 ) -> Position {
     let Some(((from, length), offset)) = arc else { return random_position(space, random) };
+    // A random distance of less than 1/64 of the arc.
     let shift = (length >> 38).saturating_mul(u128::from(random & 0xffff_ffff));
     hash_ring.free_position(space, space.add(from, offset + shift))
 }

@@ -26,8 +26,8 @@ pub struct Placement {
     profiles: BTreeMap<NodeId, Arc<Profile>>,
     /// The nodes of `hash_ring`, ordered by id.
     nodes: Vec<NodeRef>,
-    /// Each partition's members, as indexes into `nodes`. Empty if `hash_ring` decides, which it also does
-    /// for a few nodes that all hold every partition.
+    /// Each partition's members, as indexes into `nodes`. Empty where `compute_placement` applies instead
+    /// (invariant 2).
     table: Vec<usize>,
 }
 
@@ -116,8 +116,8 @@ impl Placement {
     }
 
     /// A partition's members under an override that names `wanted`. Computed members take the places of nodes
-    /// that no longer hold replicas. If the result would survive less than the computed members, these are
-    /// returned.
+    /// that no longer hold replicas. The computed members are returned if `wanted` is empty, or if the result
+    /// would share more failure domains than they do.
     pub fn overridden(&self, partition: PartitionId, wanted: &[NodeId]) -> Vec<NodeRef> {
         let computed = self.members(partition);
         if wanted.is_empty() {

@@ -24,7 +24,7 @@ use messages::{Reply, Request};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// A client's connection to a node that has an audit log.
+/// A client's connection to a node that has an audit log: that log, and the client's address.
 #[derive(Clone, Debug)]
 pub struct AuditSource(Arc<(Arc<AuditLog>, String)>);
 
@@ -51,11 +51,13 @@ impl AuditSource {
 pub struct AuditedRequest {
     source: AuditSource,
     user: Option<Arc<str>>,
+    /// `None` once it is recorded.
     request: Option<Request>,
 }
 
 impl AuditedRequest {
-    /// Records a listing at once. Returns `None` unless there is an outcome to wait for.
+    /// Begins to audit a request. One that lists keys is recorded at once. Returns `None` unless the request
+    /// has an outcome to wait for.
     pub fn begin(source: &AuditSource, user: Option<Arc<str>>, request: &Request) -> Option<AuditedRequest> {
         if let Some(entry) = requests::listing(request) {
             source.record(user.as_deref(), &entry, Outcome::Allowed);

@@ -1,5 +1,9 @@
 //! Authorization: permissions are checked at the edge, before a request reaches the core.
 //!
+//! The methods named `authorize` return an error and write a refusal to the audit log. Those named `may` only
+//! answer. A user's permissions are *entries*: its own, and one for each of its roles. A permission is
+//! *listed* if an entry names it, and *granted* if it also passes the special rules for the registry.
+//!
 //! Invariants:
 //! 1. A caller without access to a key learns nothing about it: the error depends only on the request.
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
@@ -151,7 +155,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Records only a refusal, because a request is recorded with its outcome.
+    /// Like `authorize`, but records only a refusal. A request that is allowed is recorded later, with its
+    /// outcome.
     fn authorize_in_request(&self, permission: Permission<'_>) -> Result<(), Diagnostic> {
         if permission.is_in_ring_collection() && !self.is_node() {
             let (right, cause) = ("use the ring's own collection", "it is internal");
@@ -208,6 +213,7 @@ impl Caller {
         })
     }
 
+    /// Whether the caller may read all keys of the collections whose names have some prefix.
     fn may_read_prefix_of_collections(&self) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|all| {
@@ -244,7 +250,7 @@ impl Caller {
         }
     }
 
-    /// A caller with only these permissions. An agent, which knows no users, authorizes with it.
+    /// A caller with only these permissions. A discovery agent, which knows no users, authorizes with it.
     pub fn with_service_permissions(permissions: &ServicePermissions) -> Caller {
         let mut entry = UserEntry { checks: permissions.checks, ..UserEntry::default() };
         let keys = entry.collections.entry(COLLECTION.to_owned()).or_default();
@@ -282,8 +288,8 @@ impl Caller {
         txn.reserve(|key| self.may(Permission::Write(key.as_bytes())));
     }
 
-    /// Lets a request for a point reserve only the keys that the caller may write. A reader cannot make the
-    /// point last longer.
+    /// Lets a request for a point reserve only the keys that the caller may write. The point of a large
+    /// commit lasts longer, so the commit's size counts only if the caller may write.
     pub fn limit_point_request(&self, request: &mut PointRequest) {
         let PointRequest { decider, is_collection, commit_bytes, reserved_keys, reserved_prefixes, .. } =
             request;
@@ -399,6 +405,7 @@ impl Caller {
             // A snapshot grants nothing, because each of its reads is checked.
             Request::ClientSnapshot(_) if self.may_read_prefix_of_collections() => return Ok(()),
             Request::ClientSnapshot(_) => {
+                // Any readable prefix suffices. Without one, the check of the empty prefix gives the error.
                 let prefix = self.readable_prefixes("").pop().unwrap_or_default();
                 return self.authorize(Permission::Read(prefix.as_bytes()));
             }
@@ -470,8 +477,9 @@ impl Caller {
         self.clone().with_audit(None).authorize_request(request).is_ok()
     }
 
-    /// Checks the keys that an edit names. Returns the leases that it uses, unless the caller may write the
-    /// whole collection: it must also be allowed to write all their keys.
+    /// Checks the keys that an edit names, and returns the leases that it uses. The user must also be allowed
+    /// to write all keys of those leases, which is left to check. No lease is returned for a user who may
+    /// write the whole collection.
     pub fn authorize_edit(
         &self,
         collection: &Key,
@@ -545,6 +553,8 @@ impl Caller {
             let prefixes: BTreeSet<String> = inside.flat_map(|keys| keys.write.clone()).collect();
             prefixes.into_iter().chain([String::new()])
         };
+        // The registry's reports follow the permissions for `services`. All these prefixes are only
+        // candidates, of which the granted ones stay.
         let reports =
             listed(&Key::new(COLLECTION.as_bytes())).map(|p| format!("{}{p}", Kind::Report.prefix()));
         let mut spans: Vec<_> =
@@ -554,8 +564,8 @@ impl Caller {
         spans.into_iter().map(|span| span.from).collect()
     }
 
-    /// Like [`Caller::writable_prefixes`], with a prefix around each of its ranges. It may not write all keys
-    /// under those, so they serve only to measure its usage.
+    /// Like [`Caller::writable_prefixes`], with the common prefix of each range that the caller may write.
+    /// The caller may not write all keys under those prefixes, so they serve only to measure its usage.
     pub fn charged_prefixes(&self, collection: &Key) -> Vec<Key> {
         let mut prefixes = self.writable_prefixes(collection);
         if let Principal::User { user, .. } = &self.principal
@@ -623,8 +633,9 @@ fn is_granted(entry: &EffectivePermissions, permission: Permission<'_>) -> bool 
     if name.as_bytes() != REGISTRY.as_bytes() {
         return is_listed(entry, permission);
     }
-    // The permissions for the services extend to their health. A user that writes other records can make the
-    // nodes call any address.
+    // The permissions for `services` extend to the registry: its readers may read the catalog, and the writer
+    // of an instance may write that instance's report. Any other write also needs `Checks`, because a stored
+    // check can make the nodes call any address.
     let services = Key::new(COLLECTION.as_bytes());
     if let Permission::ReadIn(..) = permission {
         let is_public = scope.is_within(CATALOG_PREFIX.as_bytes())
@@ -635,7 +646,8 @@ fn is_granted(entry: &EffectivePermissions, permission: Permission<'_>) -> bool 
         || is_listed(entry, permission) && is_listed(entry, Permission::Checks)
 }
 
-/// Whether a scope of the registry has only the reports of instances that the user may register.
+/// Whether a scope of the registry has only *reports*, which hold the states of an instance's checks, and
+/// only those of instances that the user may register.
 fn may_report(entry: &EffectivePermissions, services: &Key, scope: Scope<'_>) -> bool {
     match scope.common_prefix().strip_prefix(Kind::Report.prefix().as_bytes()) {
         Some(prefix) => {
@@ -696,6 +708,7 @@ fn check(user: &User, permission: Permission<'_>) -> Result<(), Diagnostic> {
     match user.entry().as_deref() {
         Some(entry) if is_granted(entry, permission) => Ok(()),
         Some(entry) if awaits_prefix_rule(entry, permission) => Err(denial::not_decidable_yet()),
+        // Only a write to the registry can be listed and not granted, for lack of `Checks`.
         Some(entry) if is_listed(entry, permission) => {
             Err(denial::denied(&user.name, entry, Permission::Checks))
         }

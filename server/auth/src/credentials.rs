@@ -19,8 +19,8 @@ pub struct PresentedCredentials<'a> {
 }
 
 impl PresentedCredentials<'_> {
-    /// Basic credentials end the name at the first colon, because a root token may have more. If the rest is
-    /// no token, the name ends at the last colon instead.
+    /// Repairs a name that contains a colon. Basic credentials are first split at the first colon, because a
+    /// root token may contain more. If the rest is no known token, they are split at the last colon instead.
     pub(super) fn with_whole_name(self, is_token: impl Fn(&str) -> bool) -> Self {
         if let Some(start) = &self.name
             && let Some((end, token)) = self.token.rsplit_once(':')

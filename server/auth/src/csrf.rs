@@ -39,6 +39,7 @@ pub(crate) fn check(
 ) -> Result<(), Diagnostic> {
     let (origin, site) = (text(headers, ORIGIN), text(headers, SITE));
     let is_read = matches!(*method, Method::GET | Method::HEAD);
+    // The site `none` marks an address that the user has entered. A navigation is a link (invariant 2).
     let Some(origin) = origin else {
         return match site {
             None | Some("same-origin" | "none") => Ok(()),
@@ -68,9 +69,9 @@ pub(crate) fn check(
     check_host(names, host)
 }
 
-/// Refuses a GET with which a page may read data after DNS rebinding. That needs plain HTTP, where a browser
-/// sends no `Sec-Fetch` header. Every browser sends `Accept-Language`. So does Node.js' `fetch`, but with
-/// `Sec-Fetch-Mode`.
+/// Refuses a GET with which a page may read data after DNS rebinding (see `trusted_hosts`). That attack needs
+/// plain HTTP, where a browser sends no `Sec-Fetch` header, so a browser is recognized by its
+/// `Accept-Language`. Node.js' `fetch` sends that too, but together with `Sec-Fetch-Mode`.
 pub(crate) fn check_read(names: &TrustedHosts, headers: &HeaderMap) -> Result<(), Diagnostic> {
     if headers.contains_key(SITE) || headers.contains_key(MODE) || !headers.contains_key(ACCEPT_LANGUAGE) {
         return Ok(());

@@ -23,6 +23,7 @@ fn suggested(bytes: &[u8], placeholder: &str) -> String {
     typed(bytes).unwrap_or(placeholder).to_owned()
 }
 
+/// The bytes as text, if they can be typed into a command.
 fn typed(bytes: &[u8]) -> Option<&str> {
     core::str::from_utf8(bytes).ok().filter(|t| t.len() <= SUGGESTED_BYTES_MAX && !t.contains('\0'))
 }
@@ -69,7 +70,8 @@ fn missing_grant(permission: Permission<'_>) -> Grant {
     }
 }
 
-/// For a user who asks for a plain key and has permissions only inside collections, the start of the fix.
+/// The start of the fix for a user who asks for a plain key, and has permissions only inside collections.
+/// Empty for any other user.
 fn own_collection_hint(entry: &EffectivePermissions, permission: Permission<'_>) -> String {
     let is_lost =
         matches!(permission, Permission::Read(_) | Permission::Write(_)) && entry.readable().next().is_none();
@@ -88,7 +90,8 @@ pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permi
     let grant = missing_grant(permission);
     let has_prefixes =
         |collection: &Key| entry.entries().any(|entry| entry.prefixes_in(collection).next().is_some());
-    // For a user without permissions inside the collection, the detail `right` stays as released.
+    // Clients read the error's detail `right`. For a user without any permission inside the collection, it
+    // names the whole collection, as in earlier releases.
     let (right, cause) = match permission {
         Permission::ReadIn(collection, _) | Permission::WriteIn(collection, _)
             if has_prefixes(collection) =>
@@ -130,8 +133,8 @@ pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permi
     may_not(user, &right.to_string(), cause, &fix)
 }
 
-/// Corrects the advice for a refused put that joins a lock's queue. Its key ends with its lease, so the next
-/// attempt has another.
+/// Corrects the advice for a refused put that joins a lock's queue. The put's key is the lock's name, a slash
+/// and the lease's ID. The next attempt has another lease, so the advice names only the lock.
 pub(crate) fn advise_for_lock(report: Diagnostic, collection: &Key, put: &Put) -> Diagnostic {
     let lease = put.lease.filter(|lease| *lease != LeaseId::NONE).map(|lease| format!("{:x}", lease.0));
     let name = lease.and_then(|lease| put.key.as_bytes().strip_suffix(lease.as_bytes()));

@@ -93,7 +93,8 @@ impl Grant {
     }
 }
 
-/// A flag with its value. A value that starts with a hyphen would be taken for the next flag.
+/// A flag with its value. A value that starts with a hyphen is joined by `=`, or it would be taken for the
+/// next flag.
 fn flag(name: impl fmt::Display, value: &str) -> String {
     format!("--{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_word(value))
 }

@@ -13,6 +13,9 @@
 //!
 //! Whether a node requires a login follows from its own settings, never from the ring's state. Otherwise a
 //! memory-only ring would restart open to everyone.
+//!
+//! *Local* users come from the node's own users file, root token or secret. The *ring's* users are stored in
+//! the ring's own collection, and each node keeps a copy of them.
 
 pub mod access;
 pub mod audit;
@@ -104,6 +107,7 @@ pub fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
 }
 
+/// Stores a record of the kind `R`, and ignores other keys. `None` or invalid bytes remove the record.
 fn apply_record<R: Record>(all: &mut BTreeMap<String, Arc<R>>, key: &[u8], bytes: Option<&[u8]>) {
     let Some(name) = R::name_in(key) else { return };
     match bytes.and_then(R::decode) {
@@ -195,6 +199,7 @@ impl AccessControl {
                 .map_or(Ok(Caller::UNAUTHENTICATED), |address| Err(public_without_login(address)));
         };
         let users = logins.users.read();
+        // Until the ring's users are loaded, an unknown credential may be valid, so the client should retry.
         let unknown =
             |cause: &str| Err(if users.ring_count.is_some() { unauthenticated(cause) } else { not_loaded() });
         let presented = parse_credentials(headers).map_err(unauthenticated)?;
@@ -283,8 +288,8 @@ impl AccessControl {
         self.logins.as_ref().is_some_and(|logins| logins.users.read().ring_count.is_some())
     }
 
-    /// Applies written and deleted records to the copy of the ring's users, and creates that if there is
-    /// none. It takes time in proportion to the number of all users.
+    /// Applies written and deleted (`None`) records to the copy of the ring's users, and creates the copy if
+    /// there is none. It takes time in proportion to the number of all users.
     pub fn update_ring_users<'a>(&self, records: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
         self.rebuild(|_, ring| {
             let ring = ring.get_or_insert_default();
@@ -361,7 +366,8 @@ fn public_without_login(PublicAddress(address): PublicAddress) -> Diagnostic {
     )
 }
 
-/// It has the code of a missing login, at which etcd's clients log in and the dashboard shows its form.
+/// The error has the code of a missing login, at which etcd's clients log in and the dashboard shows its
+/// form.
 fn public_without_credentials(PublicAddress(address): PublicAddress) -> Diagnostic {
     let report = unauthenticated(&format!("{NO_CREDENTIALS}, and comes from the public address {address}"));
     let fix = format!("{}; to treat that address as private, add it to --trusted-networks", report.fix);

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A file whose times have not changed for this long would get new ones from any write, however coarse they
-/// are.
+/// File times can be coarse, so a write soon after another may leave a file's `Stamp` as it is. After this
+/// long, any write would change it.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// The token with which nodes call each other, if they have no users file. The root token cannot be recovered
@@ -37,14 +37,15 @@ pub(crate) struct LocalUsers {
 }
 
 impl LocalUsers {
-    /// The tokens of `root`. While a ring moves to a secret, all of its nodes know the first.
+    /// The tokens of `root`. The root token precedes those of the secrets, because all nodes know it while a
+    /// ring moves to a secret.
     pub(crate) fn root_tokens(&self) -> impl Iterator<Item = &str> {
         let of_secrets = self.secrets.iter().flat_map(|file| file.secrets()).map(Secret::root_token);
         self.root.iter().map(RootToken::as_str).chain(of_secrets)
     }
 
-    /// Equal at nodes with the same users, whatever the layout of their files. Secrets are compared by their
-    /// ids instead.
+    /// A hash that is equal at nodes with the same users, whatever the layout of their files. It leaves out
+    /// the secrets, which are compared by their ids.
     pub(crate) fn digest(&self) -> String {
         let file = self.file.as_ref().filter(|file| !file.users.is_empty());
         let users = serde_json::to_string(&file).unwrap_or_default();
@@ -60,8 +61,10 @@ struct WatchedFile {
     path: PathBuf,
     /// The last stamp, and since when the file has had it.
     stamp: Option<(Stamp, Instant)>,
+    /// Whether the file was read after it had kept its stamp for `SETTLED_AFTER`.
     is_settled: bool,
     last_read: Result<Vec<u8>, Diagnostic>,
+    /// Why the file's current version is not in force.
     error: Option<Diagnostic>,
 }
 

@@ -1,4 +1,5 @@
-//! Prefixes that also cover the collections whose names have them, as they do below feature level 7.
+//! Converts permissions from below feature level 7. There, a prefix such as `app` covers both the plain keys
+//! and the collections whose names start with it. From that level on, it covers only the plain keys.
 //!
 //! Invariant: before a ring reaches that level, or a backup of a lower one is restored, each such prefix gets
 //! a grant for every collection that it covers. Those grants mean the same in every release.
@@ -30,11 +31,11 @@ pub enum PrefixRule {
 }
 
 /// Adds a grant for each of the `existing` collections that the entry has only through a prefix of its name,
-/// and returns those.
+/// and returns the new grants.
 pub fn convert(entry: &mut UserEntry, existing: &BTreeSet<String>) -> Vec<Grant> {
     let mut grants = entry.grants();
     let former_count = grants.len();
-    // Write permissions come first, because they include reading.
+    // In reverse order, write permissions come first, and spare a second grant for reading.
     for grant in entry.grants().into_iter().rev() {
         let Grant::Keys { collection: None, access, prefix } = grant else { continue };
         let covered = existing.range(prefix.clone()..).take_while(|name| name.starts_with(&prefix));

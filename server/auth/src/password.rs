@@ -1,8 +1,8 @@
 //! Passwords, which only etcd's API has.
 //!
-//! A login is the Argon2id output of the password and a random salt. The ring stores the salt and the hash of
-//! that login, as it does for a token. So a login is valid at every node, needs no state, ends when the
-//! password changes, and cannot be taken from a backup.
+//! A *login* is the token that a client gets for its password: the Argon2id output of the password and a
+//! random salt. The ring stores the salt and the hash of that login, as it does for a token. So a login is
+//! valid at every node, needs no state, ends when the password changes, and cannot be taken from a backup.
 //!
 //! Source: RFC 9106; the parameters are the least memory-intensive of OWASP's Password Storage Cheat Sheet.
 

@@ -7,7 +7,7 @@
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-/// Their proofs have to fit into a handshake message.
+/// The most tokens that are used, because their proofs have to fit into a handshake message.
 const TOKENS_MAX: usize = 64;
 /// What the previous release proves if its users file has no token for the nodes. Anyone can know it.
 const BUILT_IN_TOKEN: &str = "a users file without a token for the nodes";
@@ -34,7 +34,8 @@ impl PeerTokens {
         self.tokens.is_empty()
     }
 
-    /// What such a node uses with node certificates, or until its ring's upgrade is finished.
+    /// The token of a node that has none, for use with node certificates or until its ring's upgrade is
+    /// finished.
     pub fn built_in() -> PeerTokens {
         PeerTokens::new(vec![BUILT_IN_TOKEN.to_owned()], true)
     }

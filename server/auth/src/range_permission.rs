@@ -54,6 +54,7 @@ impl RangePermission {
             (Some(limit), RangeEnd::SingleKey) => first < limit,
             (Some(limit), RangeEnd::Before(end)) => end.as_bytes() <= limit,
             (None, RangeEnd::SingleKey) => first == own,
+            // The range from a key to that key with a zero byte holds only the key itself.
             (None, RangeEnd::Before(end)) => end.as_bytes().strip_suffix(&[0]) == Some(own),
         }
     }

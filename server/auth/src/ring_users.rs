@@ -126,8 +126,8 @@ fn check_ranges(entry: &UserEntry) -> Result<(), String> {
     entry.range_problem().map_or(Ok(()), |problem| Err(format!("one of its ranges {problem}")))
 }
 
-/// Checks that a ring at this level can store a permission for a prefix of collections. An older node would
-/// ignore its holder.
+/// Checks that a ring at this level can store a permission for a prefix of collections. An older node could
+/// not decode the record, and would ignore that user or role.
 pub fn check_collection_prefixes(level: Level) -> Result<(), Diagnostic> {
     if level.has(Capability::CollectionPrefixGrants) {
         return Ok(());

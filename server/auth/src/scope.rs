@@ -37,7 +37,8 @@ impl<'a> Scope<'a> {
             Scope::Range(KeyRange { from, until: RangeEnd::Before(end) }) => {
                 let from = from.as_bytes();
                 let shared = from.iter().zip(end.as_bytes()).take_while(|(a, b)| a == b).count();
-                // The range of a prefix ends at a key that differs from the prefix in its last byte.
+                // The range from `ab` to `ac` shares only `a` with its end, and yet all its keys start with
+                // `ab`.
                 let longer = from.get(..=shared).filter(|prefix| self.is_within(prefix));
                 longer.or(from.get(..shared)).unwrap_or_default()
             }

@@ -56,7 +56,7 @@ impl User {
         user
     }
 
-    /// Revokes this credential unless `now`, its holder from now on, is the same user.
+    /// Revokes this credential, unless its new holder `now` is the same user.
     fn revoke_unless(self: &Arc<User>, now: Option<&Arc<User>>) {
         if !now.is_some_and(|now| Arc::ptr_eq(now, self)) {
             *self.entry.write() = None;
@@ -67,18 +67,19 @@ impl User {
 /// The users at one instant.
 #[derive(Debug, Default)]
 pub(super) struct Users {
-    /// This node calls others with the first.
+    /// The tokens with which nodes call each other. This node sends the first.
     nodes_tokens: Vec<String>,
     /// Whether the users file lets clients without credentials do everything.
     is_open: bool,
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
-    /// For `anonymous`, and for interfaces whose own secret stands for a configured user.
+    /// The local users and `anonymous`. A client is identified by name alone if it has no credentials, or has
+    /// proved a secret of its interface, such as the Erlang cookie.
     by_name: BTreeMap<String, Arc<User>>,
     local_names: BTreeSet<String>,
     passwords: BTreeMap<String, Password>,
-    /// The user for a caller with both a token of the nodes and a node certificate, who could also join the
-    /// ring.
+    /// The user for a caller with both a token of the nodes and a node certificate. It may read all keys,
+    /// because such a caller could also join the ring.
     nodes: Option<Arc<User>>,
     /// When the next token expires, in Unix seconds.
     pub(super) next_expiry_s: Option<u64>,
@@ -145,7 +146,8 @@ impl Users {
             self.add_name(name, &permissions, before);
         }
         if self.has_root_token {
-            // As in etcd. Software that provisions tenants logs in with such a certificate.
+            // As in etcd, a certificate with the name `root` is that user. Software that provisions tenants
+            // logs in with one.
             self.add_credential(ROOT, ROOT, &all, before);
         }
         let of_file = file.iter().map(|file| file.nodes.clone()).filter(|token| !token.is_empty());

@@ -1,4 +1,8 @@
 //! Blocks: the compressed and checksummed units of a file, which are also the units of a restore.
+//!
+//! A block is a *head* with its kind, lengths and checksums, followed by its *content* in compressed form,
+//! which are the *stored* bytes. The content is a sequence of protobuf records. In a backup, an *entry* is a
+//! key, a lease or a quota, and a *change* is what a delta holds instead.
 
 use crate::FileError;
 use crate::change::Change;
@@ -211,8 +215,9 @@ impl Block {
         if rest.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
     }
 
-    /// The block without times of expiry, and with the TTLs of a rule instead. It leaves out the expired
-    /// plain keys, and the `expired_leases` with their keys. Also returns the keys that it has left out.
+    /// The block as a restore sends it: without times of expiry, and with the TTLs that `rule` gives. It
+    /// leaves out the expired plain keys, and the `expired_leases` with their keys. Also returns the keys
+    /// that it has left out.
     pub fn with_ttls(
         &self,
         rule: TtlRule,
@@ -234,8 +239,8 @@ impl Block {
                     continue;
                 }
                 BackupEntry::Lease { ttl_s, .. } if expires_at_ms.is_some() => {
-                    // One that has expired since they were collected may have keys in the ring already, so it
-                    // is loaded.
+                    // A lease that has expired since `expired_leases` was collected may already have keys in
+                    // the ring, so it is loaded with the shortest TTL.
                     let left_ms = rule.ttl_ms(ttl_s.saturating_mul(1000), expires_at_ms);
                     *ttl_s = left_ms.unwrap_or(1).div_ceil(1000);
                     false

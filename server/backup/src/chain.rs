@@ -1,4 +1,5 @@
-//! Reads a base and its deltas as one full backup.
+//! Reads a base and its deltas as one full backup. Each such reading is a *pass*, and a restore makes
+//! several. Here a *point* is the ring's state after one link.
 //!
 //! Invariants:
 //! 1. A pass ends with a valid checksum only if every link was undamaged, and was the one that its successor
@@ -37,7 +38,7 @@ pub trait ChainFiles {
     fn name(&self, number: u32) -> String;
     /// A link's decrypted content, or [`FileError::Missing`].
     fn open(&self, number: u32) -> Result<Box<dyn Read>, FileError>;
-    /// What a user can do if the chain is whole only up to this link, or not at all.
+    /// What a user can do if the chain is whole only up to this link, or for `None` not at all.
     fn advice(&self, whole: Option<u32>) -> String;
 }
 
@@ -111,7 +112,8 @@ impl Chain {
 }
 
 impl Point {
-    /// A merge meets the newest fault first, so the links before that one may be broken too.
+    /// The error for a fault that a pass has `met`. A pass reads the newest link first, so older links may be
+    /// broken too. They are checked, so that the advice can name the latest whole point.
     fn explain(&self, met: BrokenChainLink) -> Diagnostic {
         if !met.is_lasting() {
             return met.error;

@@ -54,7 +54,8 @@ impl ChainEnd {
     pub fn new(header: &Header, sha256: [u8; 32]) -> Option<ChainEnd> {
         let link = header.link.as_ref().filter(|_| header.has_valid_link())?;
         let base_sha256 = if link.number == 0 { sha256 } else { link.base_sha256[..].try_into().ok()? };
-        // The header's fields share one buffer with the ring's records, which can have megabytes.
+        // The fields are copied, because they share one buffer with the ring's records, which can have
+        // megabytes. The two that stay empty are not needed.
         let link = ChainLink {
             position: Bytes::copy_from_slice(&link.position),
             base_sha256: Bytes::new(),

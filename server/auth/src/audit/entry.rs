@@ -1,4 +1,5 @@
-//! The members of one line of the audit log. Other programs read them, so `golden.jsonl` pins the format.
+//! The JSON members of one line of the audit log. Other programs read them, so `golden.jsonl` pins the
+//! format.
 
 use super::permissions;
 use crate::permission::Permission;
@@ -37,6 +38,7 @@ pub(crate) enum Target<'a> {
     Node(ring::NodeId),
 }
 
+/// What a line says was done or asked for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
     pub(super) action: &'static str,
@@ -53,6 +55,7 @@ impl<'a> Entry<'a> {
         Entry { action, collection: None, target: Target::Prefix(prefix) }
     }
 
+    /// Describes a request by the permission that it needs.
     pub(crate) fn of_permission(permission: Permission<'a>) -> Entry<'a> {
         let plain = |action, key: &'a [u8]| match key {
             [] => Entry::of_prefix(action, key),
@@ -123,6 +126,7 @@ pub(super) fn member(line: &mut Vec<u8>, name: &str, value: impl Serialize) {
     serde_json::to_writer(line, &value).expect("JSON can be written to memory");
 }
 
+/// Appends a key as text, or in base64 if it is not UTF-8. A key that is cut also gets its full length.
 fn key_member(line: &mut Vec<u8>, name: &str, key: &[u8]) {
     match str::from_utf8(key) {
         Ok(text) => member(line, name, &text[..text.floor_char_boundary(KEY_BYTES_MAX)]),

@@ -24,12 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// A loss stays a finding for this long.
 const LOSS_REPORTED_FOR: Duration = Duration::from_hours(1);
-/// The buffer's share of the memory limit, and its bounds. The writer has a second one.
+/// The buffer's share of the memory limit, and its bounds. The writer holds a second buffer while it writes.
 const MEMORY_DIVISOR: usize = 256;
 const BUFFER_BYTES_MIN: usize = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 16 << 20;
-/// A transaction's lines arrive at once. So the buffer may grow to this multiple, unless a write has failed
-/// or takes this long.
+/// A transaction's lines arrive at once. So the buffer may grow to this multiple of its limit, unless a write
+/// has failed or has been running for `BEHIND_AFTER`.
 const BURST_FACTOR: usize = 8;
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ struct State {
     /// The Unix time in ms of the last line, and how that line starts.
     line_start: (u128, Vec<u8>),
     lines_lost: u64,
-    /// The part of those that the log has counted.
+    /// How many of the lost lines a line in the log has reported.
     lines_lost_logged: u64,
     lost_at: Option<Instant>,
     /// When the writer took the lines that it still has.
@@ -173,6 +173,7 @@ impl AuditLog {
 /// Writes lines for as long as the log exists.
 fn write_all(log: &Weak<AuditLog>, mut writer: Writer) {
     while let Some(log) = log.upgrade() {
+        // After a failed write, the remaining lines are tried again before new ones are taken.
         if writer.lines.is_empty() {
             log.changed.wait_while_for(&mut log.state.lock(), |state| state.buffer.is_empty(), POLL_INTERVAL);
             thread::sleep(BATCH_TIME);

@@ -35,7 +35,7 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
     }
 }
 
-/// A single partition is read only after a sweep, which stands for it.
+/// A scan of a single partition gets no line. It only follows a sweep, which has got one.
 fn scan_listing(scan: &Scan) -> Option<Entry<'_>> {
     match scan.space {
         ScanSpace::Plain | ScanSpace::Collection { .. } => range_listing(scan.collection(), &scan.span),
@@ -48,8 +48,8 @@ fn range_listing<'a>(collection: Option<&'a Key>, span: &'a KeyRange) -> Option<
     matches!(target, Target::Range(_)).then_some(Entry { action: "list", collection, target })
 }
 
-/// One of Consul's keys is a range, because its flags and its lock are in records that extend it by a zero
-/// byte.
+/// A span as a key or a range. The span from `k` to `k\x01` counts as the key `k`: Consul's API keeps a key's
+/// flags and lock in records that extend the key by a zero byte.
 fn target_of(span: &KeyRange) -> Target<'_> {
     let from = span.from.as_bytes();
     match &span.until {
@@ -61,7 +61,7 @@ fn target_of(span: &KeyRange) -> Target<'_> {
     }
 }
 
-/// Reports each change or administrative action of a request.
+/// Reports each change or administrative action of a request. Without a reply, the outcome is unknown.
 pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<'_>) {
     let outcome = reply.map_or(Outcome::Unknown, |reply| outcome_of(request, reply));
     let entry = match request {
@@ -159,7 +159,7 @@ fn action_of(change: &Change) -> &'static str {
     if matches!(change, Change::Delete { .. }) { "delete" } else { "put" }
 }
 
-/// The last write of each key. Those of the transaction's earlier calls are in its log.
+/// Reports the last write of each key of a commit. The writes of earlier calls are in the transaction's log.
 fn describe_commit(transaction: &TxRequest, reply: Option<&Reply>, outcome: Outcome, record: Record<'_>) {
     if !transaction.commit {
         return;
@@ -181,8 +181,8 @@ fn describe_commit(transaction: &TxRequest, reply: Option<&Reply>, outcome: Outc
     }
 }
 
-/// The branch that ran, and the writes that a failed comparison has prevented. Without a result, both
-/// branches.
+/// Reports the branch that ran, and the writes that a failed comparison has prevented. Without a result, it
+/// reports both branches.
 fn describe_txn(
     collection: &Key,
     txn: &Txn,
@@ -195,6 +195,8 @@ fn describe_txn(
             match op {
                 Op::Put(put) => record(of_put(collection, put), outcome),
                 Op::Update(update) => {
+                    // An update that left its key as it was gets no revision, even if other operations wrote
+                    // one.
                     let is_unchanged = matches!(results.get(position), Some(TxnOpResult::Updated { mod_revision, .. })
                         if outcome != Outcome::Applied(Some(*mod_revision)));
                     let outcome = if is_unchanged { Outcome::Applied(None) } else { outcome };
@@ -281,6 +283,7 @@ fn outcome_of(request: &Request, reply: &Reply) -> Outcome {
         Reply::Layout(report) => applied_if(report.is_changed),
         Reply::Upgrade(report) => applied_if(report.is_raised()),
         Reply::Dissolved(report) => {
+            // A ring is dissolved only if the request has named it, and another ring with data exists.
             applied_if(report.other.is_some() && *request == Request::Dissolve { ring: report.ring })
         }
         Reply::Left { .. } | Reply::Stopped { .. } => Outcome::Applied(None),

@@ -1,8 +1,10 @@
-//! Which operations of an edit have written its revision. An edit that changes nothing returns the revision
-//! of an earlier write.
+//! Finds out whether an edit has written the revision that it returns, because only then may the audit log
+//! show it. An edit that changes nothing returns the revision of an earlier write.
 //!
-//! The result of an update has its key's revision, which is also the collection's if the previous edit wrote
-//! that key. Results are frozen, so a read at the start of the edit supplies the revision before it.
+//! The result of an update does not tell. Suppose that revision 7 wrote a key, and the next edit's update
+//! leaves that key as it is. Both the key and the edit then report revision 7, just as if the edit had
+//! written it. The encoding of results cannot change, so a read is added at the start of the edit, and
+//! supplies the revision before it.
 
 use store::collection::{KeyRange, Op, Projection, RangeQuery, TxnOpResult};
 use store::{CollectionEdit, EditResult};
@@ -24,7 +26,7 @@ pub fn remove_revision_read(edited: &mut EditResult) {
     }
 }
 
-/// The revision of a transaction, unless its first operation has read the same one.
+/// The revision that a transaction has written. `None` if its first operation has read that same revision.
 pub(super) fn new_revision(edited: &EditResult) -> Option<u64> {
     let first = edited.txn.as_ref()?.results.first();
     let is_old = matches!(first, Some(TxnOpResult::Range(read)) if read.revision == edited.revision);

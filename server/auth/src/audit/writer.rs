@@ -16,6 +16,7 @@ pub(super) struct Writer {
     file: File,
     /// The lines that are being written.
     pub(super) lines: Vec<u8>,
+    /// How much of `lines` is in the file already.
     written_bytes: usize,
 }
 
@@ -63,6 +64,7 @@ impl Writer {
         if is_moved {
             self.file = open(path)?;
         }
+        // The file was renamed or truncated, so a line that is half written starts over.
         if is_moved || own.is_file() && own.len() == 0 {
             let line_end = self.lines[..self.written_bytes].iter().rposition(|byte| *byte == b'\n');
             self.written_bytes = line_end.map_or(0, |end| end + 1);

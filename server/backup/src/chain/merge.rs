@@ -24,7 +24,7 @@ struct Pass {
     /// The link that is being read, or is to be opened next.
     number: u32,
     open: Option<OpenChainLink>,
-    /// The header of the link after it. For the last link, it is that link's own.
+    /// The header of the link after that one. While the last link is read, it is that link's own header.
     newer: Header,
     survivors: Survivors,
     writer: Writer,
@@ -45,6 +45,7 @@ fn read_start(point: &Point) -> Result<(Header, Bytes), BrokenChainLink> {
     let number = last.link.as_ref().map_or(0, |link| link.ring_records_number);
     let records =
         if number == point.last { last.ring_records.clone() } else { header_of(number)?.ring_records };
+    // Only the digest of the records is compared, so the file's own SHA-256 does not matter.
     if ChainEnd::new(&last, [0; 32]).is_some_and(|end| end.has_ring_records(&records)) {
         Ok((last, records))
     } else {
@@ -58,7 +59,7 @@ impl Merge {
         let (last, ring_records) = point.start.get_or_init(|| start).clone();
         let partitions = last.link.as_ref().and_then(|link| link.partitioning());
         let survivors = Survivors::new(partitions.expect("a link is validated when it is opened"));
-        // Whether a quota survives is only known at the end.
+        // The format must allow quotas, because whether one survives is only known at the end.
         let mut writer = Writer::new(&Header { ring_records, link: None, ..last.clone() }, FULL_FORMAT);
         let ready = writer.take().into();
         let pass = Pass { number: point.last, point, open: None, newer: last, survivors, writer };
@@ -135,8 +136,8 @@ impl Pass {
         Ok(OpenChainLink { reader, header, counted })
     }
 
-    /// Checks that the open link is the expected one. Its header tells that for most wrong files, before any
-    /// entry is used.
+    /// Checks that the open link is the expected one. It is called without `sha256` when the link is opened,
+    /// which finds most wrong files before any entry is used, and with it at the link's end.
     fn check_place(&self, header: &Header, sha256: Option<[u8; 32]>) -> Result<(), BrokenChainLink> {
         if self.number == self.point.last {
             let is_same = *header == self.newer

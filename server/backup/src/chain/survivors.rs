@@ -1,5 +1,7 @@
-//! Decides which entries of a chain belong to its last point, while the links are read from the newest to the
-//! oldest.
+//! Decides which entries of a chain exist after its last link, while the links are read from the newest to
+//! the oldest. A ring does not always know which keys were deleted. Its delta then *lists* a scope, such as
+//! the keys of a partition: it puts or *keeps* every name that exists there, and all other older entries of
+//! that scope are gone.
 //!
 //! For example, the base has the keys `a`, `b` and `c`. Delta 1 puts `b`. Delta 2 lists their partition, and
 //! keeps `a` and `b`. Delta 2 is read first, so `a` and `b` become *wanted*, and all other older keys of that
@@ -124,7 +126,7 @@ pub(super) struct Survivors {
     newer: Lists,
     /// The lists of the delta that is being read.
     current: Lists,
-    /// The oldest delta that has kept a name which an older one deletes.
+    /// The oldest delta that has kept a name which an older one deletes. The chain then lacks a write.
     contradicted: Option<u16>,
 }
 
@@ -171,8 +173,8 @@ impl Survivors {
         None
     }
 
-    /// Returns `None` if newer links have decided on the name. Otherwise it returns the delta that wants it,
-    /// if any.
+    /// Marks a name as put or deleted. Returns `None` if newer links have already decided on it. Otherwise
+    /// the change counts, and the inner value is the delta whose list wants the name, if any.
     fn settle(&mut self, name: EntryName<'_>) -> Option<Option<u16>> {
         match self.names.entry(&name) {
             Entry::Occupied(mut known) => match known.insert(SETTLED) {
