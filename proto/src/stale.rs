@@ -16,7 +16,7 @@ impl StaleRead {
         }
     }
 
-    /// The limit on the age.
+    /// The limit on the age. `None` accepts any age.
     pub fn age_max(self) -> Option<Duration> {
         self.max_age_milliseconds.map(Duration::from_millis)
     }

@@ -22,7 +22,8 @@ pub struct PageToken {
     pub revision: u64,
     /// The bound up to which the keys have been read.
     pub from: Key,
-    /// The partitions that a partial scan has given up on. Without any, release 0.9 can read the token.
+    /// The partitions that a partial scan has given up on. If there are none, the token has the format that
+    /// release 0.9 can read.
     pub skipped: PartitionSet,
 }
 
@@ -58,8 +59,8 @@ impl PageToken {
     }
 }
 
-/// Ties the bytes of a [`PageToken`] to what identifies its listing. Web applications hand such tokens to
-/// browsers.
+/// Appends a checksum to the bytes of a [`PageToken`], so that the token is valid only for the listing that
+/// `listing` identifies. Web applications hand such tokens to browsers.
 pub fn seal_page(mut token: Vec<u8>, listing: &[Key]) -> Vec<u8> {
     token.extend(checksum(&token, listing));
     token
@@ -71,7 +72,8 @@ pub fn unseal_page<'a>(sealed: &'a [u8], listing: &[Key]) -> Option<&'a [u8]> {
     (checksum(token, listing) == *sum).then_some(token)
 }
 
-/// The 64-bit FNV-1a hash of a token's content, and of the prefixes for which it holds.
+/// The 64-bit FNV-1a hash of a token's content, and of the prefixes for which the token is valid. The byte
+/// 0xff ends each prefix, so that `ab`, `c` and `a`, `bc` differ.
 pub(crate) fn checksum(content: &[u8], prefixes: &[Key]) -> [u8; 8] {
     let bytes =
         content.iter().chain(prefixes.iter().flat_map(|prefix| prefix.as_bytes().iter().chain(&[0xff])));

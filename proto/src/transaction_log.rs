@@ -1,13 +1,16 @@
 //! The encoding of a transaction's log, which the client carries from call to call.
 //!
+//! The encoding is a version byte, one entry for each key, and a trailer with the ring's ID, the read points,
+//! the TTLs and the time of the start.
+//!
 //! The log needs no authentication. A client that forges one can only write what it could write anyway,
 //! conditional on the versions that it claims to have read.
 //!
 //! Invariants:
 //! 1. Any client input decodes to a log or an error. Reserved keys are an error.
 //! 2. Values that were only read are included if they are small. Larger ones are read again when needed.
-//! 3. The trailer follows the entries, and may be absent. A release ignores further bytes, but rejects
-//!    another version.
+//! 3. The trailer may be absent. A release ignores any bytes after the trailer, but rejects an unknown
+//!    version.
 
 use crate::peer::PeerWireError;
 use messages::tx::listed::LISTED_RANGES_MAX;
@@ -16,7 +19,8 @@ use std::borrow::Cow;
 
 /// The first byte: the version of the format.
 const VERSION: u8 = 2;
-/// That of a log with ranges, whose guards follow the trailer. An earlier release must not ignore them.
+/// The version of a log with ranges, whose guards follow the trailer. An earlier release would ignore those
+/// guards in a log of the usual version, so it has to reject the log instead.
 const VERSION_WITH_RANGES: u8 = 3;
 /// Larger values that were only read are omitted from the log.
 const READ_BYTES_MAX: usize = 1024;
@@ -51,7 +55,7 @@ fn is_omitted(read: &Option<store::Value>) -> bool {
     read.as_ref().is_some_and(|value| value.as_bytes().len() > READ_BYTES_MAX)
 }
 
-/// Removes large values that were only read, and clears the consistent-snapshot flag of an empty log.
+/// Removes large values that were only read, and clears `has_consistent_reads` in a log without keys.
 fn normalize(log: &mut TxLog) {
     log.has_consistent_reads &= !log.entries.is_empty();
     for e in log.entries.values_mut() {
@@ -59,7 +63,8 @@ fn normalize(log: &mut TxLog) {
     }
 }
 
-/// The number of keys in an encoded log, without decoding it. For a malformed log it is an upper bound.
+/// The number of keys in an encoded log, without decoding it. For a malformed log it is an upper bound on the
+/// keys that decoding could produce.
 pub fn keys(bytes: &[u8]) -> usize {
     let Some((&(VERSION | VERSION_WITH_RANGES), rest)) = bytes.split_first() else { return 0 };
     postcard::take_from_bytes::<usize>(rest).map_or(0, |(keys, rest)| keys.min(rest.len() / ENTRY_BYTES_MIN))
@@ -100,7 +105,7 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
     Ok(log)
 }
 
-/// Checks the length of an encoded map or list of the trailer.
+/// Returns `bytes` unchanged, if the map or list that they start with has at most `len_max` elements.
 fn bounded_map(bytes: &[u8], len_max: usize) -> Result<&[u8], PeerWireError> {
     let (len, _) = postcard::take_from_bytes::<usize>(bytes)?;
     if len <= len_max { Ok(bytes) } else { Err(PeerWireError::OutOfRange("trailer")) }

@@ -31,7 +31,7 @@ impl RequestCheck {
     }
 }
 
-/// A method of a service.
+/// Adapts a closure to tonic's trait for a method, so that all unary methods have one type.
 struct Method<'a>(&'a mut (dyn FnMut(Request<Encoded>) -> UnaryFuture + Send));
 
 impl UnaryService<Encoded> for Method<'_> {
@@ -117,7 +117,7 @@ where
     grpc.unary(Method(&mut call), request).await
 }
 
-/// Makes a unary call to a server.
+/// Makes a unary call to a server. The codec that the generated client passes only determines the types.
 pub async fn call<T, M, U>(
     grpc: &mut tonic::client::Grpc<T>,
     request: Request<M>,

@@ -1,8 +1,11 @@
-//! The position of a watch of every change, as the token that clients store and patch.
+//! The position of a watch of every change, as the token that clients store.
 //!
-//! A token has the cursors of one share of the partitions, so that tokens can be split and merged. Its
-//! checksum also covers the watched prefixes. That of a watch of whole transactions has another format, and
-//! its [`Assembly`] follows the cursors.
+//! Clients can divide a watch among them, each following one [`Share`] of the partitions. A token has a
+//! cursor for each partition of its share, so that tokens can be split and merged. Its checksum also covers
+//! the watched prefixes. The token of a watch of whole transactions has another format, in which an
+//! [`Assembly`] follows the cursors.
+//!
+//! A token is large, so a response may carry only *patches*: the bytes that differ from the previous token.
 //!
 //! Invariant: any bytes decode to a token or to `None`, and take memory in proportion to their length.
 
@@ -16,12 +19,13 @@ use store::history::Scope;
 
 const FORMAT: u8 = 4;
 const WHOLE_FORMAT: u8 = 5;
-/// An entry that was delivered ahead takes a slot: its partition and its index, or zeros.
+/// Each entry of [`Assembly::ahead`] takes one slot of this size in the token, for its partition and its
+/// index. An unused slot has zeros.
 const SLOT_BYTES: usize = 12;
 /// The number of slots is a power of two from this one on, because only a token of the same length can be
 /// patched.
 const SLOTS_MIN: usize = 8;
-/// Equal bytes end a patch if there are more of them than another patch would take.
+/// The approximate overhead of one patch. Two differences that are at most this far apart share a patch.
 const PATCH_BYTES: usize = 8;
 
 /// What a token has after its format and its scope, in this order.
@@ -32,25 +36,25 @@ struct Token {
     count: u32,
     /// The first partition of the share.
     first: u32,
-    /// For each partition of the share, its index plus one, or 0 before its listing.
+    /// For each partition of the share, its index plus one, or 0 if the listing of its keys has not begun.
     cursors: Vec<u64>,
     progress: BTreeMap<PartitionId, Progress>,
     /// Only the token of a watch of whole transactions has one.
     assembly: Option<Assembly>,
 }
 
-/// Why some tokens are no position for a watch.
+/// Why a list of tokens gives no position for a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenError {
-    /// One is damaged, or belongs to another kind of watch or to other prefixes.
+    /// A token is damaged, or belongs to another kind of watch or to other prefixes. Or the list is empty.
     Invalid,
     /// They belong to different rings.
     MixedRings,
-    /// None has this partition of the share.
+    /// No token has this partition of the share.
     Missing(usize),
-    /// Two have this partition of the share.
+    /// Two tokens have this partition of the share.
     Twice(usize),
-    /// One is from a watch of whole transactions, which this one is not.
+    /// A token is from a watch of whole transactions, but the new watch is not one.
     OfWholeTransactions,
 }
 
@@ -183,6 +187,7 @@ fn merge_any(
     if let Some(missing) = share.range(indexes.len()).find(|slot| indexes[*slot].is_none()) {
         return Err(TokenError::Missing(missing));
     }
+    // The partitions outside the share get the index 0.
     let indexes = indexes.into_iter().map(Option::unwrap_or_default).collect();
     Ok((WatchPosition { ring: RingId(ring), indexes, progress }, assembly))
 }

@@ -1,5 +1,7 @@
-//! `agent/self`, `agent/members`, `status` and `operator`. The partition of the collection `services` stands
-//! for Consul's Raft cluster.
+//! The routes that describe the cluster: `agent/self`, `agent/members`, `status` and `operator`.
+//!
+//! The nodes of the ring stand for Consul's servers, and the partition of the collection `services` stands
+//! for their Raft cluster. A host with `kvnode agent` stands for a client agent.
 
 use crate::catalog::schema;
 use crate::diagnostics::not_supported;
@@ -34,7 +36,8 @@ const CONSUL_VERSION: &str = "1.8.0";
 /// The approximate memory of a member as a tree of JSON.
 const MEMBER_BYTES: usize = 3 << 10;
 
-/// The caller's agent, and this node as its Consul server. It needs no quorum.
+/// The answer to `agent/self`. It describes this node as a server, or the host `agent` as a client if that
+/// host runs `kvnode agent`. It needs no quorum.
 pub(crate) async fn describe(api: &Api, agent: &str) -> Result<Json, Error> {
     let reply = request(api, Request::Status).await?;
     let Reply::Status(status) = reply else { return Err(unexpected(&reply).into()) };
@@ -121,7 +124,8 @@ pub(crate) async fn leader(api: &Api) -> Result<String, Error> {
     last_known_leader(api).await
 }
 
-/// A node that knows none, such as one without a replica, reports the preferred leader.
+/// The peer address of the leader that this node knows. A node that knows none, such as one without a
+/// replica, reports the preferred leader. The address is empty if the node is in no ring.
 async fn last_known_leader(api: &Api) -> Result<String, Error> {
     let (partition, preferred) = partition(api).await?;
     let leader = partition.and_then(|view| view.leader).map(|node| node.addr).or(preferred);
@@ -142,7 +146,7 @@ pub(crate) async fn peers(api: &Api) -> Result<Vec<SocketAddr>, Error> {
     Ok(members.iter().map(|(node, _)| node.addr).collect())
 }
 
-/// The replicas as Raft servers, with the members that both routes of `operator` give them.
+/// The replicas as Raft servers, with the JSON fields of both `operator/raft` and `operator/autopilot`.
 pub(crate) async fn servers(api: &Api) -> Result<Vec<Json>, Error> {
     let leader = leader(api).await?;
     let members = replicas(api).await?;
@@ -156,7 +160,7 @@ pub(crate) async fn servers(api: &Api) -> Result<Vec<Json>, Error> {
     Ok(servers.collect())
 }
 
-/// It is healthy with a leader and all replicas alive. Otherwise the status is 429, as in Consul.
+/// The ring is healthy with a leader and all replicas alive. Otherwise the status is 429, as in Consul.
 pub(crate) async fn autopilot_health(api: &Api, params: &Params) -> Result<Response<Body>, Error> {
     let servers = servers(api).await?;
     let count = |name: &str| servers.iter().filter(|server| server[name] == true).count();

@@ -64,7 +64,7 @@ pub(crate) async fn put(
     response::json(&written.is_some(), params)
 }
 
-/// The record for a request. As in Consul, a missing member is zero.
+/// The record to store for a request's body. As in Consul, a missing member is zero.
 pub(crate) fn decode(body: &[u8]) -> Result<Vec<u8>, Diagnostic> {
     let mut json = body::parse(body)?;
     if let Some(members) = json.as_object_mut() {

@@ -1,5 +1,7 @@
 //! Request bodies, and JSON as Go decodes it: the case of a name does not matter, and `null` is the same as a
-//! missing member.
+//! missing member. A *member* is here a field of a JSON object.
+//!
+//! The memory for a body is held in the call's `Account`, which counts it towards the node's memory limit.
 
 use crate::diagnostics::{malformed, not_supported};
 use crate::response::Error;
@@ -21,7 +23,7 @@ pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Byte
     Ok(bytes)
 }
 
-/// Reads a body that will be parsed.
+/// Reads a body, and also holds the memory that it will take once it is parsed.
 pub(crate) async fn read_json(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Error> {
     let bytes = read(body, bytes_max).await?;
     let account = body.account();
@@ -38,7 +40,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<Json, Diagnostic> {
     serde_json::from_slice(body).map_err(|e| malformed(format!("the body is not JSON: {e}")))
 }
 
-/// Consul also accepts names in snake case.
+/// Whether `own`, a name in the request, means `name`. Consul also accepts names in snake case.
 fn is_named(own: &str, name: &str) -> bool {
     own.bytes()
         .filter(|b| *b != b'_')
@@ -120,11 +122,13 @@ impl<'a> Members<'a> {
     }
 }
 
+/// Fails if a member with one of these names has a value other than its zero value.
 pub(crate) fn refuse(members: Members<'_>, names: &[&str], fix: &str) -> Result<(), Diagnostic> {
     let used = names.iter().find(|name| members.get(name).is_some_and(|json| !is_zero(json)));
     used.map_or(Ok(()), |name| Err(not_supported(&format!("the member {name}"), fix)))
 }
 
+/// Fails if the object names a namespace, an admin partition or a peer other than the default.
 pub(crate) fn refuse_other_catalog(members: Members<'_>) -> Result<(), Diagnostic> {
     for name in ["Namespace", "Partition", "PeerName"] {
         if members.text(name)? != "default" {

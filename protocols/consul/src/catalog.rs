@@ -1,4 +1,7 @@
-//! The reads of `/v1/catalog` and `/v1/health`: what each selects.
+//! The reads of `/v1/catalog` and `/v1/health`: what each selects, and the form of its response.
+//!
+//! The catalog has two sources: the keys of the collection `services` (`view.entries`), and the registry. A
+//! *node* is here Consul's word for a machine, and not a node of the ring.
 
 pub(crate) mod index;
 pub(crate) mod json;
@@ -108,7 +111,8 @@ async fn list<T: Copy, J: Serialize>(
     response::json(&List(kept.iter().copied().map(json)), params)
 }
 
-/// Nothing measures the distances between hosts, so all others are equally far.
+/// Moves the elements of the node in the parameter `near` to the front. Nothing measures the distances
+/// between hosts, so all others are equally far.
 fn near_first<T>(mut elements: Vec<T>, params: &Params, node: impl Fn(&T) -> &str) -> Vec<T> {
     if let Some(near) = &params.near {
         elements.sort_by_key(|element| node(element) != near);
@@ -149,6 +153,7 @@ fn has_node_meta(machine: &Machine, params: &Params) -> bool {
     params.node_meta.iter().all(|(name, value)| meta.and_then(|meta| meta.get(name)) == Some(value))
 }
 
+/// The nodes of the ring as instances of the service `consul`, if the selection includes them.
 fn servers(selection: &Selection, view: &View) -> Vec<Arc<Instance>> {
     if selection.has_servers() { view.registry.runners_as(SERVERS) } else { Vec::new() }
 }
@@ -183,6 +188,7 @@ fn machines<'a>(scope: &Scope, view: &'a View, params: &Params) -> Vec<&'a Machi
     selected.filter(|machine| has_node_meta(machine, params)).collect()
 }
 
+/// The property by which the catalog can look up a scope's instances without visiting all of them.
 fn facet(scope: &Scope) -> Option<Facet> {
     match scope {
         Scope::Node(name) => Some(Facet::Node(name.clone())),

@@ -1,6 +1,8 @@
-//! Decodes the definitions of services, checks and nodes.
+//! Decodes the definitions of services, checks and nodes from the JSON bodies of registrations.
 //!
-//! Invariant: a member that an agent would act on is either honoured or refused.
+//! A *member* is here a field of a JSON object. A *probe* is the part of a check that says how to run it.
+//!
+//! Invariant: a member that a Consul agent would act on is either honoured or refused.
 
 mod http_url;
 
@@ -159,8 +161,8 @@ pub(crate) fn catalog_entry(members: Members<'_>) -> Decoded<Additions> {
     Ok(Additions { node: Some(node), keeps_node, service, checks, replaces_checks: false })
 }
 
-/// What a program such as consul-esm needs to run a check. Go's clients fail on a whole response in which one
-/// member has the wrong type.
+/// The `Definition` of a check that an outside program such as consul-esm runs. Only members of the right
+/// type are stored, because Go's clients fail on a whole response in which one member has the wrong type.
 fn external_definition(members: Members<'_>) -> Decoded<BTreeMap<String, Json>> {
     let mut kept = BTreeMap::new();
     for name in ["HTTP", "Method", "Body", "TLSServerName", "TCP", "UDP", "GRPC", "H2PING", "OSService"] {
@@ -255,7 +257,7 @@ pub(crate) fn listed_checks(members: Members<'_>) -> Decoded<Vec<&Json>> {
     Ok(all.filter(|check| !is_zero(check)).collect())
 }
 
-/// Decodes `Check` and `Checks`, each with its position and their number.
+/// Decodes `Check` and `Checks`. `decode` gets each check, its position and the number of checks.
 fn embedded_checks(
     members: Members<'_>,
     decode: impl Fn(Members<'_>, usize, usize) -> Decoded<NewCheck>,
@@ -275,7 +277,7 @@ fn embedded_checks(
     Ok(checks)
 }
 
-/// A check with a TTL, or one that the ring runs. `base` has its name and its instance.
+/// A check with a TTL, or one that the ring or an agent runs. `base` has its name and its instance.
 fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Agent) -> Decoded<NewCheck> {
     if agent.process.is_none() {
         refuse(
@@ -318,6 +320,7 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
     Ok(NewCheck { id, record, probe })
 }
 
+/// How a check is run. `None` if it has no target, as a TTL check has none. A script has an empty URL.
 fn probe(members: Members<'_>, agent: &Agent) -> Decoded<Option<ProbeDefinition>> {
     // Go takes an address without a host for the local machine.
     let url_of = |scheme, address: &str| {

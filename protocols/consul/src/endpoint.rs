@@ -1,4 +1,5 @@
-//! The supported paths.
+//! The supported paths of Consul's API, and the methods of each. A *node* is here Consul's word for a
+//! machine.
 
 use crate::diagnostics::{malformed, not_supported};
 use crate::entry::parse_key;
@@ -21,9 +22,9 @@ pub(crate) enum Endpoint {
     Datacenters,
     AgentSelf,
     Members,
-    /// Of `kvnode agent`.
+    /// The heartbeat by which `kvnode agent` keeps its host alive.
     HostHeartbeat,
-    /// For `kvnode agent`, about one of its callers.
+    /// The permissions of a caller, for which `kvnode agent` asks.
     Permissions,
     RaftConfiguration,
     AutopilotHealth,
@@ -55,9 +56,9 @@ pub(crate) enum RegistrationRoute {
     RemoveService(String),
     Check,
     RemoveCheck(String),
-    /// Without a state, the body has it.
+    /// The update of a TTL check. If the path names no state, the body has it.
     Heartbeat(String, Option<Status>),
-    /// Of an instance, or of the whole agent.
+    /// Maintenance mode of an instance, or with `None`, of the whole machine.
     Maintenance(Option<String>),
     Catalog,
     RemoveFromCatalog,
@@ -90,7 +91,7 @@ pub(crate) enum Scope {
     Node(String),
     /// The checks in this state.
     State(Status),
-    /// An unknown state, or the proxies of the service mesh.
+    /// Selects nothing. The path names an unknown state, or the proxies of the service mesh.
     Nothing,
 }
 
@@ -129,6 +130,7 @@ impl Endpoint {
         if let Some(route) = decoded.strip_prefix("/v1/agent/")
             && let Some(endpoint) = parse_agent_route(route)
         {
+            // A route that ends in an empty ID or name is refused.
             return if matches!(route, "health/service/id/" | "health/service/name/")
                 || route.splitn(3, '/').last() == Some("")
             {

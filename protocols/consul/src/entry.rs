@@ -1,4 +1,4 @@
-//! Keys in requests, and their entries in responses.
+//! Keys in requests, and their entries in responses. An *entry* is here a key with its value, flags and lock.
 
 use crate::diagnostics::malformed;
 use base64::display::Base64Display;

@@ -1,13 +1,15 @@
-//! Makes the nodes agree on indexes, although each knows only the changes after some revision
+//! Makes the nodes agree on `X-Consul-Index`, although each knows only the changes after some revision
 //! (`docs/design/registry.md`, "The index").
 //!
-//! They agree on a floor, which is a record of the ring's own collection.
+//! The nodes share a floor, which is a record of the ring's own collection, and treat every older change as
+//! if it had happened at the floor. Each node reads the floor from its copy of that collection.
 //!
 //! Invariants:
 //! 1. A node answers only with a floor after which it knows all changes, and raises the floor if it has to.
 //!    So the later of the floor and a result's last change is the same at every node.
 //! 2. A floor never falls, and a linearizable request reads it after it has begun.
-//! 3. No request fails for it. While the record is unavailable, a node answers from what it knows itself.
+//! 3. No request fails because of the floor. While the record is unavailable, a node answers from what it
+//!    knows itself.
 
 use auth::Caller;
 use core::time::Duration;
@@ -26,10 +28,11 @@ const UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// The floor of the results that come from `N` collections.
 pub(crate) struct Floor<const N: usize> {
-    /// It is no client's doing that a floor is raised.
+    /// The node's own API, so that no client needs the permission or the memory to raise the floor.
     node: Api,
     key: Key,
     raising: Mutex<()>,
+    /// When a request first found this node without a copy. The time since then stands for the copy's age.
     first_needed: OnceLock<Instant>,
 }
 
@@ -66,7 +69,7 @@ impl<const N: usize> Floor<N> {
         self.node.ring_collection().last_known().map_or_else(waited, |(_, age)| age) < UNAVAILABLE_AFTER
     }
 
-    /// Brings that copy up to date.
+    /// Brings this node's copy of the floor up to date, unless the record is unavailable.
     pub(crate) async fn sync(&self) {
         if self.is_available()
             && let Err(error) = self.node.ring_collection().sync().await
@@ -76,8 +79,9 @@ impl<const N: usize> Floor<N> {
     }
 
     /// The floor for a result at the revisions `now`, from a node that knows the changes after `known_after`.
+    /// If the floor has to be raised, this waits for at most `patience`.
     pub(crate) async fn agree(&self, known_after: [u64; N], now: [u64; N], patience: Duration) -> [u64; N] {
-        // A record would count as data in a ring that has none.
+        // Nothing was ever written, and the floor's record would count as data in a ring that has none.
         let is_unused = now == [1; N];
         if !is_unused && !covers(self.last_known(), known_after) && !patience.is_zero() && self.is_available()
         {
@@ -88,8 +92,8 @@ impl<const N: usize> Floor<N> {
         core::array::from_fn(|i| floor[i].max(known_after[i]).min(now[i]))
     }
 
-    /// It goes up to `now`, which also covers the nodes that have started since, and the indexes that the
-    /// ring gave before it had a floor.
+    /// Raises the floor to `now`, and not only to `known_after`. That also covers the nodes that have started
+    /// since, and the indexes that the ring gave before it had a floor.
     async fn raise(&self, known_after: [u64; N], now: [u64; N]) -> Result<(), ApiError> {
         let _turn = self.raising.lock().await;
         while !covers(self.last_known(), known_after) {

@@ -1,12 +1,13 @@
-//! The route of `kvnode agent` itself ([`formats::discovery::host`]).
+//! The heartbeat of `kvnode agent` ([`formats::discovery::host`]). It keeps the agent's host alive and brings
+//! the results of its checks. The reply has the host's checks and records, if they have changed.
 //!
 //! Invariants:
 //! 1. A heartbeat reads only the records of its host. If nothing has changed, it costs the ring one renewal
 //!    of a lease.
 //! 2. A result that cannot be written does not fail the heartbeat. The agent sends it again.
 //! 3. Any client can name a host. So a check is *local* only for the agent's process through which it was
-//!    registered, and for later ones with the same user. Only they get its credentials, and may call their
-//!    loopback addresses for it.
+//!    registered, and for later processes with the same user. Only they get its credentials, and may call
+//!    their own loopback addresses for it.
 
 use crate::body;
 use crate::definition::check_meta;
@@ -56,7 +57,8 @@ pub(crate) async fn answer(
     if sender.heartbeat.is_leaving {
         let leave = |process| RegistryChange::RemoveOwnHost(sender.node().address, process);
         match commit::apply(api, caller, &agent.name, &leave(agent.process.clone())).await {
-            // A full ring has no room for the marker, but must not refuse a deregistration.
+            // The marker that refuses this process's late heartbeats finds no room in a full ring, which must
+            // not refuse a deregistration.
             Err(e) if e.is(errors::MEMORY_FULL) => {
                 commit::apply(api, caller, &agent.name, &leave(None)).await?
             }
@@ -64,6 +66,7 @@ pub(crate) async fn answer(
         };
         return response::json(&unchanged, params);
     }
+    // The usual case: neither side has news, and the host's lease still exists.
     if let Some(lease) = api.catalog().current_registry().and_then(|registry| sender.lease_if_idle(&registry))
         && api
             .collections()
@@ -76,6 +79,7 @@ pub(crate) async fn answer(
     if sender.heartbeat.confirms_history {
         raise_revision(api, &agent.name).await?;
     }
+    // A host that was dead must not come back with the results from before.
     while let Some(plan) = host::reset_checks(&*api.catalog().sync_registry().await?, &agent.name) {
         plan.commit(api.collections()).await.map_err(|e| collection_error(&collection(), e))?;
     }
@@ -101,7 +105,8 @@ pub(crate) async fn answer(
     )
 }
 
-/// Writes a marker that expires at once. A conflict means that another write has raised the revision.
+/// Raises the registry's revision by writing a marker that expires at once, so that a forced recovery shows
+/// in the history of the reply. A conflict means that another write has raised the revision.
 async fn raise_revision(api: &Api, node: &str) -> Result<(), Error> {
     let registry = api.catalog().sync_registry().await?;
     let mut plan = Plan::new(&registry);
@@ -171,7 +176,7 @@ impl Sender<'_> {
                 && (probe.agent_user.is_empty() || self.user().is_none_or(|user| user == probe.agent_user))
     }
 
-    /// The local checks whose records do not say so yet, or name another user.
+    /// The checks that are local for this sender, but whose records do not say so yet, or name another user.
     fn unconfirmed<'r>(&'r self, registry: &'r Registry) -> impl Iterator<Item = (&'r Id, &'r ProbeRecord)> {
         registry.probes.of_node(&self.agent.name).map(|(id, probe)| (id, &probe.record)).filter(
             |(_, probe)| {
@@ -198,6 +203,8 @@ impl Sender<'_> {
             && !self.caller.may(Permission::ReadIn(&collection(), Scope::All))
     }
 
+    /// A hash of the state that a reply describes. The agent sends it back, and gets its checks again only if
+    /// the hash differs. It is never 0, which an agent sends when it knows nothing.
     fn version(&self, registry: &Registry) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (id, probe) in registry.probes.of_node(&self.agent.name) {
@@ -225,6 +232,7 @@ impl Sender<'_> {
         ids.filter_map(|(id, _)| registry.check(id))
     }
 
+    /// The host's instances and checks. `None` if they are too large, or the node is in no ring.
     fn records(&self, registry: &Registry, datacenter: &str) -> Option<HostRecords> {
         let services = || registry.services.of_node(&self.agent.name);
         let sizes = services().map(|(_, service)| service.memory_bytes);
@@ -267,6 +275,8 @@ impl Sender<'_> {
         checks.collect()
     }
 
+    /// The writes for the results whose checks have not changed since the agent saw them, and for the checks
+    /// that have to be marked as local.
     fn plan_writes<'r>(&self, registry: &'r Registry) -> Plan<'r> {
         let mut plan = Plan::new(registry);
         for result in &self.heartbeat.results {

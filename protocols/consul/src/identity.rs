@@ -28,9 +28,10 @@ pub(crate) struct Agent {
     pub(crate) name: String,
     /// Whether the request has given that name, as those through `kvnode agent` do.
     pub(crate) is_named: bool,
-    /// It is unknown behind a proxy that does not forward it.
+    /// The address of its machine. It is unknown behind a proxy that does not forward it.
     pub(crate) address: Option<IpAddr>,
-    /// Where the request really came from. A check may call the loopback address only of that machine.
+    /// Where the request really came from, whereas `address` follows a name that is an IP address. A check
+    /// may call the loopback address only of that machine.
     pub(crate) origin: Option<IpAddr>,
     /// The hash of the secret with which a process of `kvnode agent` has marked the request.
     pub(crate) process: Option<String>,
@@ -103,8 +104,8 @@ fn earlier_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
     })
 }
 
-/// The nearest hop that is no trusted proxy. What lies before it in `X-Forwarded-For` is the client's own
-/// claim.
+/// The client's address: the nearest hop that is no trusted proxy. What lies before it in `X-Forwarded-For`
+/// is the client's own claim. `None` if a trusted proxy has not forwarded a valid address.
 fn origin(mut hop: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Option<IpAddr> {
     let (mut earlier, mut forwarded) = (earlier_hops(headers), None);
     while proxies.contains(hop) {

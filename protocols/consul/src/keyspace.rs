@@ -5,8 +5,9 @@
 //! 2. A caller is authorized for the keys that it names. The records behind them are read and written with
 //!    the node's own permissions.
 //!
-//! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, and `transact`
-//! repeats an attempt after a conflict.
+//! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, `transact`
+//! repeats an attempt after a conflict, and `blocking` waits for changes. `range_indexes` and `key_changes`
+//! find the `X-Consul-Index` of a prefix.
 
 mod blocking;
 mod key_changes;

@@ -35,6 +35,7 @@ pub(crate) async fn get(
     let mut response = if params.kv.lists_keys {
         let names = reader.names(key, params.kv.separator.as_bytes()).await?;
         let names: Vec<_> = names.iter().map(|name| String::from_utf8_lossy(name.as_bytes())).collect();
+        // As in Consul, only the listing of all keys may be empty instead of not found.
         match names.is_empty() && !key.as_bytes().is_empty() {
             true => response::not_found(),
             false => response::json(&names, params)?,
@@ -51,13 +52,15 @@ pub(crate) async fn get(
     Ok(response)
 }
 
-/// The index of a key that exists is its `ModifyIndex`. Patroni takes any other for a change.
+/// Reads one key. The index of a key that exists is its `ModifyIndex`, because Patroni takes any other index
+/// for a change.
 async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<Response<Body>, Error> {
     let authorize = || keyspace.authorize_read(Scope::Key(key));
     authorize()?;
     let (span, mut reader) = (layout::key_span(key), Reader::new(keyspace, params.consistency));
     let mut records = reader.key(key).await?;
     let read_at = reader.revision();
+    // This is `None` if the key is absent, or if its `ModifyIndex` may not show the end of its holder.
     let changed_at =
         |records: &Records| records.entry()?.modify_index.filter(|_| !records.has_undated_release());
     let waits = match changed_at(&records) {
@@ -128,6 +131,7 @@ async fn write(
     let (mut reader, operation) =
         (Reader::new(keyspace, Consistency::Default), Operation { key: key.clone(), verb });
     keyspace.authorize(&operation)?;
+    // The most frequent writes need no read of the key's records.
     if let Some(is_done) = direct::write(keyspace, &operation).await? {
         return response::json(&is_done, params);
     }

@@ -74,7 +74,7 @@ struct Shared {
 
 /// Consul's API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
-    // The checks in a backup name the services of production.
+    // A rehearsal runs no checks, because those in its backup name the services of production.
     if !setup.api.info().settings.is_rehearsal {
         task::spawn(crate::registrar::runner::run(setup.api.clone()));
     }
@@ -137,12 +137,13 @@ async fn answer(
     {
         return Err(Error::unknown_datacenter(other, datacenter));
     }
-    // The clients of keys ask for these too.
+    // A caller that may read only keys asks for these routes too, and needs no permission for services.
     if endpoint.describes_ring() && !keyspace.may_read_any() {
         authorize_any_read(&caller)?;
     }
     if matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_)) && caller.token().is_none() {
-        // No other API returns keys for a GET, which the router's CSRF check cannot judge.
+        // A browser may send a GET for another site's page, and the router's CSRF check cannot judge a GET.
+        // No other API returns keys for one.
         api.info().access.check_rebinding(&head.headers).map_err(|report| keyspace.refuse(report))?;
     }
     if endpoint.is_for_callers_machine() {

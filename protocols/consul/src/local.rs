@@ -91,7 +91,7 @@ struct Health<'a> {
     checks: Vec<json::Check<'a>>,
 }
 
-/// The worst state of these instances.
+/// The HTTP status and the name of the worst state of these instances.
 fn state(instances: &[&Instance]) -> (StatusCode, &'static str) {
     let is_in_maintenance =
         instances.iter().flat_map(|i| i.all_checks()).any(|check| check.stored.record.r#type == MAINTENANCE);
@@ -104,7 +104,7 @@ fn state(instances: &[&Instance]) -> (StatusCode, &'static str) {
     }
 }
 
-/// Load balancers read only the status.
+/// A response whose HTTP status shows the state, because load balancers read only that.
 fn health_response(
     json: &impl Serialize,
     (status, state): (StatusCode, &'static str),
@@ -123,7 +123,7 @@ struct Local<'a> {
     caller: &'a Caller,
     agent: &'a str,
     datacenter: &'a str,
-    /// As in Consul, an agent does not list its own health.
+    /// The checks of the machine itself. As in Consul, they lack the check of the agent's own health.
     node_checks: Vec<Check>,
 }
 

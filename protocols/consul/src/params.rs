@@ -25,8 +25,10 @@ pub(crate) enum Consistency {
     /// Linearizable, which is more than Consul's default promises.
     #[default]
     Default,
+    /// Linearizable too. The client has asked for it with the parameter `consistent`.
     Consistent,
-    /// From the node's catalog, if that is no older than this.
+    /// From the node's catalog, or for keys from any replica, if that is no older than this.
+    /// [`Duration::MAX`] accepts any age.
     Stale(Duration),
 }
 
@@ -35,7 +37,8 @@ impl Consistency {
         matches!(self, Consistency::Stale(_))
     }
 
-    /// How long an answer of this age waits for each step that makes its index the same as at other nodes.
+    /// How long an answer of this age waits for each step that makes its index the same as at other nodes:
+    /// reading the history, and raising the floor. A very stale answer shows that no quorum would reply.
     pub(crate) fn index_patience(self, age: Duration) -> Duration {
         match self {
             Consistency::Stale(_) if age > STALE_AFTER => Duration::ZERO,
@@ -47,7 +50,7 @@ impl Consistency {
 
 #[derive(Debug, Default)]
 pub(crate) struct Params {
-    /// Pays for the response.
+    /// The call's account, which holds the memory for the response.
     pub(crate) account: Account,
     /// The query blocks until its index exceeds this one. 0 does not block.
     pub(crate) index: u64,
@@ -63,9 +66,9 @@ pub(crate) struct Params {
     pub(crate) filter: Option<String>,
     /// The node whose elements come first.
     pub(crate) near: Option<String>,
-    /// Only the servers are members, named with their datacenter.
+    /// For `agent/members`: lists only the servers, each named with its datacenter.
     pub(crate) is_wan: bool,
-    /// Only the members of a named network segment are asked for.
+    /// For `agent/members`: asks for one network segment, which is not supported.
     pub(crate) names_segment: bool,
     /// The health of a service is one word instead of JSON.
     pub(crate) is_text: bool,
@@ -79,7 +82,7 @@ pub(crate) struct Params {
     pub(crate) is_pretty: bool,
     /// The client accepts an answer from the cache of a Consul agent. The catalog is that cache.
     pub(crate) is_cached: bool,
-    /// The age up to which it does.
+    /// The age up to which the client accepts a cached answer. `None` accepts any age.
     pub(crate) cache_age_max: Option<Duration>,
     pub(crate) kv: KvParams,
 }
@@ -130,6 +133,7 @@ impl Params {
                     return Err(invalid(&format!("among the first {TAGS_MAX} tags")));
                 }
                 ("tag", _) => params.tags.push(value),
+                // From here on, a parameter with an empty value is the same as none.
                 (_, "") | ("ns" | "partition", "default") => {}
                 ("index", _) => params.index = number()?,
                 // Consul also accepts this misspelling.
@@ -185,7 +189,7 @@ impl Params {
         } else {
             seconds("max-age=")
         };
-        // The catalog only gets old through an error.
+        // The catalog only gets old through an error, so `stale-if-error` always extends the accepted age.
         self.cache_age_max =
             age_max.map(|age| Duration::from_secs(age.max(seconds("stale-if-error=").unwrap_or(0))));
         self

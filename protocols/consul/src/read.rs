@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long a stale query waits for the catalog to reach an index that the client has from another node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before a query returns that may have missed a change, or may not. It keeps its client from
-/// spinning while other services change.
+/// The pause before the answer to a query of which the node cannot tell whether it has missed a change. The
+/// pause keeps the client from spinning while other services change.
 const UNCERTAIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// The services for a request and the value of `X-Consul-Index`, after waiting for a change if the request
@@ -39,8 +39,8 @@ pub(crate) async fn read(
         Ok(())
     };
     let (mut view, ()) = tokio::try_join!(view_for(api, consistency), sync_floor)?;
-    // Another node may be ahead in one collection and behind in the other, so the index does not show whether
-    // this one lags.
+    // A stale view that may be behind the client's index tries to catch up. Once the registry is in use, any
+    // index may be ahead: another node may be ahead in one collection and behind in the other.
     let may_lag = params.index > view.entries.revision() || params.index > 0 && view.registry.revision() > 1;
     if may_lag
         && !view.age.is_zero()
@@ -116,8 +116,8 @@ async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
     })
 }
 
-/// Waits until a response may be rendered from `bytes` of the catalog. That needs no operation, for which its
-/// user would take turns.
+/// Waits until a response may be rendered from `bytes` of the catalog. Rendering sends no operation to the
+/// core, where users would take turns, so a large response waits for a slot of the node's budget instead.
 pub(crate) async fn await_turn(api: &Api, bytes: usize) -> Result<(), Error> {
     if bytes > offload::INLINE_PARSE_BYTES_MAX {
         let _slot = loop {

@@ -1,4 +1,5 @@
-//! The writes of `/v1/agent` and `/v1/catalog`.
+//! The writes of `/v1/agent` and `/v1/catalog`. Each is decoded into a [`RegistryChange`] on one *node*,
+//! which is here Consul's word for a machine.
 
 use crate::body::{self, Members};
 use crate::definition;
@@ -52,9 +53,9 @@ pub(crate) async fn answer(
     }
 }
 
-/// Removing nothing succeeds, unless the caller probably means the instance or check of another machine.
-/// Consul would have removed that, because all callers of one address share its agent. A caller of
-/// `kvnode agent` means that agent's host.
+/// A deregistration that has removed nothing succeeds, unless the caller probably means the instance or check
+/// with that ID on another machine. Consul would have removed that one, because all callers of one address
+/// share its agent. A caller of `kvnode agent` always means that agent's host.
 fn refuse_foreign_id(registry: &Registry, caller: &Caller, route: &Route, id: &Id) -> Result<(), Error> {
     let (kind, noun) = if matches!(route, Route::RemoveCheck(_)) {
         (Kind::Check, "check")
@@ -64,6 +65,7 @@ fn refuse_foreign_id(registry: &Registry, caller: &Caller, route: &Route, id: &I
     if registry.mod_revision(kind, id).is_some() || registry.host_health(&id.node).is_some() {
         return Ok(());
     }
+    // A machine with a record but no agent is from `catalog/register`, which no agent's route would change.
     let is_meant = |machine: &&Arc<Machine>| {
         let other = Id::new(&machine.name, &id.local);
         let owner = registry.owner_of(&other).filter(|_| kind == Kind::Check);

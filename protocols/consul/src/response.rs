@@ -32,7 +32,7 @@ pub(crate) struct Error {
     status: StatusCode,
     /// Consul's text for this error, which some clients look for. It is the first line of the body.
     consul_text: Option<Cow<'static, str>>,
-    /// The methods of the route, if it does not have the request's.
+    /// The methods of the route, for the header `Allow`, if the request's method is not among them.
     allowed: Option<&'static str>,
     report: Box<Diagnostic>,
 }
@@ -182,7 +182,7 @@ pub(crate) fn not_found() -> Response<Body> {
     response
 }
 
-/// A value as it is. A browser must not run it: this is also the origin of the dashboard.
+/// A value as it is. A browser must not run it as a page, because the dashboard has the same origin.
 pub(crate) fn raw(value: &[u8], params: &Params) -> Result<Response<Body>, Error> {
     params.account.hold(Class::Responses, value.len())?;
     let mut response = with_body("text/plain; charset=utf-8", value.to_vec());

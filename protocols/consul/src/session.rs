@@ -1,4 +1,5 @@
-//! `/v1/session`.
+//! `/v1/session`: creates, renews, destroys and lists the sessions with which clients lock keys. A *node* is
+//! here Consul's word for a machine.
 
 pub(crate) mod ties;
 
@@ -26,7 +27,7 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 /// Consul's limits and default.
 const TTLS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_hours(24);
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
-/// A smaller number as `LockDelay` counts seconds, and a larger one nanoseconds.
+/// A number in `LockDelay` counts seconds if it is below this, and nanoseconds otherwise.
 const LOCK_DELAY_NS_MIN: u64 = 1000;
 
 #[derive(Serialize)]
@@ -99,8 +100,8 @@ async fn list(
     node: Option<&str>,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
-    // An ID is known only to a session's owner and to the readers of its keys. A list shows those of all
-    // users.
+    // One session needs only its ID, which is known only to its owner and to the readers of its keys. A list
+    // shows the IDs of all users, so it needs the permission for the whole collection.
     let scope = if span.until == RangeEnd::SingleKey { Scope::Any } else { Scope::All };
     let authorize = || keyspace.authorize_read(scope);
     authorize()?;
@@ -116,7 +117,8 @@ async fn list(
     Ok(response)
 }
 
-/// The session that a request describes, and its TTL.
+/// The session that a request describes, and its TTL if it has one. The record gets its delay lease, its
+/// owner and its ties when the session is created.
 pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Option<Duration>), Error> {
     let json = if body.is_empty() { Json::Null } else { body::parse(body)? };
     let json = if json.is_null() { json!({}) } else { json };
@@ -165,7 +167,7 @@ fn lock_delay(members: Members<'_>) -> Result<Duration, Diagnostic> {
     delay.ok_or_else(|| malformed("LockDelay is not a duration such as \"15s\""))
 }
 
-/// By default, a session ends with its host.
+/// The IDs of the node's checks that end the session. By default, a session ends with its host.
 fn node_checks(members: Members<'_>) -> Result<Vec<String>, Diagnostic> {
     let lists = [members.list("Checks")?, members.list("NodeChecks")?];
     if lists.iter().all(Option::is_none) {

@@ -46,7 +46,7 @@ pub(super) async fn list(api: &Api) -> Answer {
     }))
 }
 
-/// Answers when the ring's destination has a verified backup.
+/// Saves a backup in the ring's destination, and answers when that backup is verified.
 pub(super) async fn save(api: &Api) -> Answer {
     let progress = api.save_backup(v1::SaveBackupRequest::default()).await.map_err(|e| api_error_json(&e))?;
     let last = progress.try_fold(v1::SaveBackupResponse::default(), |_, message| async { Ok(message) }).await;
@@ -72,8 +72,8 @@ pub(super) async fn download_collection(api: &Api, query: Option<&str>) -> Respo
     )
 }
 
-/// An error aborts the response, so no client takes a part for the whole file. `api` records a complete
-/// download as stored.
+/// Streams a backup as a download. An error aborts the response, so no client takes a part for the whole
+/// file. With `api`, a complete download is recorded as the ring's last stored backup.
 fn respond(backup: Result<BackupStream, ApiError>, api: Option<Api>) -> Response<Body> {
     let chunks = match backup {
         Ok(chunks) => chunks,

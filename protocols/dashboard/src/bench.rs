@@ -38,8 +38,10 @@ pub(super) struct Bench(Arc<Mutex<Option<BenchRun>>>);
 #[derive(Clone, Debug)]
 struct BenchRun {
     params: BenchParams,
+    /// `prepares`, `runs`, `clears` or `ended`, in this order.
     phase: &'static str,
     stop: CancellationToken,
+    /// The number of nodes that get requests.
     nodes: usize,
     points: Vec<Json>,
     elapsed: Duration,

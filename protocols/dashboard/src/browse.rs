@@ -18,7 +18,8 @@ use store::Key;
 
 /// Limit on keys per response, whatever the request says.
 const KEYS_MAX: usize = 100;
-/// A cursor is this mark and the last key or folder of the previous page, which may be the empty key.
+/// A cursor is this mark and the last key or folder of the previous page. The mark tells the empty key from
+/// the empty cursor of the first page.
 const CURSOR_MARK: char = '>';
 
 /// The key up to the first slash after the prefix, if it has one and that part is text.
@@ -51,6 +52,7 @@ pub(super) async fn page(api: &Api, body: &Json) -> Answer {
         ..ScanQuery::default()
     };
     let read = |staleness: Option<Staleness>| async move {
+        // A stale listing may skip partitions that it cannot reach.
         let partial = staleness.map(|_| PartitionSet::default());
         let page = api.scan(&ScanQuery { staleness, partial, ..query.clone() }).await?;
         Ok(Stale { age: page.age, value: page })

@@ -1,5 +1,5 @@
-//! What the picture of the ring needs besides the members: their shares, the leaders, and this node's Chord
-//! tables.
+//! The data for the dashboard's picture of the ring, besides the members: how many partitions each node
+//! holds, their leaders, and this node's Chord tables.
 
 use messages::api::{ChordNeighbours, PartitionView};
 use messages::{Reply, Request};

@@ -47,7 +47,7 @@ pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> Option<JsonRes
     Some(into_response(answer))
 }
 
-/// Answers the views that can be stale.
+/// Answers the views that can fall back to stale reads. `None` if there is no such view.
 async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
     let collection =
         if view.starts_with("services") { discovery::COLLECTION } else { field(body, "collection") };
@@ -67,13 +67,14 @@ async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
     Some(answer.map(|json| reader.label(json)))
 }
 
-/// The collections with a prefix that the caller may read, and `chosen` unless its name is empty. Without a
-/// quorum, a replica reports them in place of their leader.
+/// The collections with the request's `prefix` that the caller may read. `chosen` is the collection that the
+/// page has open, or empty. Without a quorum, a replica reports its collections in place of their leader.
 async fn all(api: &Api, chosen: &Key, body: &Json) -> Answer {
     let chosen = Some(chosen).filter(|name| !name.as_bytes().is_empty());
     if let Some(name) = chosen {
         api.handle().caller().authorize(Permission::ReadIn(name, Scope::All)).map_err(|r| error_json(&r))?;
     }
+    // The node lists all collections with its own permissions, and filters them for the caller below.
     let listed = match api.handle().on_behalf_of(Caller::default()).request(Request::ListCollections).await {
         Ok(Reply::Collections(listed)) => listed,
         Ok(Reply::Failed(f)) => return Err(api_error_json(&failure(&f, ""))),

@@ -1,4 +1,4 @@
-//! Lets a view fall back to stale reads when no quorum answers.
+//! Lets a request of the dashboard fall back to stale reads when no quorum answers.
 //!
 //! Invariants:
 //! 1. Only a request with `"or_stale": true` gets stale data.
@@ -21,7 +21,7 @@ const OUTAGE_WAIT: Duration = Duration::from_millis(250);
 /// How much longer it may take otherwise.
 const FURTHER_WAIT: Duration = Duration::from_secs(3);
 
-/// How current the data read so far is.
+/// How current the data read so far is. The variants are ordered from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Freshness {
     Linearizable,
@@ -79,7 +79,7 @@ impl<'a> Fallback<'a> {
         Ok(found.value)
     }
 
-    /// Notes the age of a stale read.
+    /// Notes the age of a stale read. `None` means that the age is unknown.
     pub(super) fn record(&mut self, age: Option<Duration>) {
         self.freshness = self.freshness.max(age.map_or(Freshness::StaleOfUnknownAge, Freshness::Stale));
     }

@@ -107,8 +107,8 @@ fn written(name: &str, reply: Reply) -> Answer {
     }
 }
 
-/// Adds the rejected value to a conflict, formatted like the stored one (field order, numbers), so that the
-/// page can diff them.
+/// Adds the rejected value to a conflict, whose field `present` has the stored one. Both are formatted alike
+/// (field order, numbers), so that the page can show their differences.
 fn with_wanted((code, mut json): JsonResponse, wanted: &Value) -> JsonResponse {
     if json.get("present").is_some() {
         json["wanted"] = value_json(wanted);

@@ -4,8 +4,10 @@
 //! 1. A page sends requests only to the node that served it, and runs only the embedded scripts.
 //! 2. Every change needs a POST, either with JSON or with a form that no browser sent.
 //!
-//! Assumes: the CSRF check in `auth` has already refused requests from other sites' pages. Status,
-//! members and ring use the same JSON as the command line prints.
+//! Assumes: the CSRF check in `auth` has already refused requests from other sites' pages.
+//!
+//! `port` attaches the dashboard to the client port, and this module routes its requests. The rest of a path
+//! after `/ui/api/` is its *verb*. Status, members and ring use the same JSON as the command line prints.
 
 mod assets;
 mod backup;
@@ -269,6 +271,7 @@ impl Dashboard {
             let cause = format!("its content type is {kind:?}");
             return error_json(&malformed_request(cause, "send JSON, as application/json; or use gRPC"));
         }
+        // Base64 and JSON's escapes make a value longer.
         let limit = 2 * self.api.info().message_bytes_max();
         let body = match read_body(request.into_body(), limit).await {
             Ok(body) => body,

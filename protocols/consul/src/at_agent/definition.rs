@@ -1,4 +1,7 @@
-//! A registration in parts that can be replaced and removed separately, each as a request that repeats it.
+//! What an agent keeps of a registration, so that it can register again in a ring that has lost it.
+//!
+//! A registration is split into an instance and its checks, because each can be replaced and removed
+//! separately. Each is a [`Subject`], and its [`Definition`] is a request that registers it again.
 //!
 //! An agent's state file contains these types, so they are a stored format.
 
@@ -16,7 +19,8 @@ use serde_json::{Value as Json, json};
 
 const CHECK_ROUTE: &str = "check/register";
 
-/// What a write changes on a host, with its ID. Each kind needs the kinds before it.
+/// What a write changes on a host, with its ID. A subject depends on those of the variants before it: a check
+/// needs its instance, and a state needs its check.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Subject {
@@ -74,7 +78,8 @@ impl Definition {
         )
     }
 
-    /// Splits the body from which `additions` were decoded.
+    /// Splits a request's body into one definition for its instance, if it has one, and one for each check.
+    /// `additions` is the decoded form of that body.
     pub(super) fn split(members: Members<'_>, additions: &Additions) -> Option<Vec<(Subject, Definition)>> {
         let Some((service_id, _)) = &additions.service else {
             return Some(vec![Definition::of_check(members, additions.checks.first()?)]);
@@ -112,7 +117,8 @@ impl Definition {
         Definition { route: self.route.clone(), body: body.to_string() }
     }
 
-    /// The same instance with these checks. `None` if a node would find that too large.
+    /// The definition of this instance, with these checks in the same request. `None` if a node would find
+    /// that request too large.
     pub fn with_checks(&self, checks: &[Definition]) -> Option<Definition> {
         let checks = Vec::from_iter(checks.iter().map(|check| check.body.as_str())).join(",");
         let body = format!(r#"{},"Checks":[{checks}]}}"#, self.body.strip_suffix('}')?);

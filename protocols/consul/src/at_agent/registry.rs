@@ -1,4 +1,5 @@
-//! An agent's own registry, which has the records of one host.
+//! An agent's own registry, which has the records of one host. The agent answers from it while the ring is
+//! unavailable or behind.
 //!
 //! Invariants:
 //! 1. The host is always alive in it, and no TTL expires by itself.
@@ -119,8 +120,8 @@ impl HostRegistry {
         Ok(plan.into_writes())
     }
 
-    /// Takes over the ring's records, except for the subjects that `is_newer_here`. No check outlives its
-    /// instance.
+    /// Takes over the ring's records, except for the subjects for which `is_newer_here` holds, because the
+    /// ring has not yet accepted their last write. No check outlives its instance.
     pub fn merge(&mut self, ring: &HostRecords, is_newer_here: impl Fn(Subject) -> bool) {
         self.datacenter.clone_from(&ring.datacenter);
         let before = self.registry.clone();
@@ -138,6 +139,8 @@ impl HostRegistry {
         for local in gone.chain(ring.checks.keys()).filter(|id| *id != HOST_CHECK) {
             let (id, theirs) = (self.id(local), ring.checks.get(local));
             let own = before.checks.get(&id).map(|old| &old.record);
+            // A newer state keeps the agent's record only while the ring has the check too. Otherwise the
+            // check was deregistered.
             let keeps_own = is_newer_here(Subject::Check(local.clone()))
                 || own.and(theirs).is_some() && is_newer_here(Subject::TtlState(local.clone()));
             let has_owner = |check: &&CheckRecord| {

@@ -31,7 +31,7 @@ pub struct HostRead {
 pub struct HostWrite {
     pub(super) change: RegistryChange,
     pub(super) datacenter: Option<String>,
-    /// What it defines, or without a definition, removes.
+    /// The subjects that the write changes, each with its new definition, or with `None` if it is removed.
     pub parts: Vec<(Subject, Option<Definition>)>,
 }
 
@@ -67,6 +67,7 @@ impl HostWrite {
         if matches!(route, RegistrationRoute::Catalog | RegistrationRoute::RemoveFromCatalog) {
             return None;
         }
+        // With an address, an instance needs none of its own. With a process, script checks are accepted.
         let address = Some(Ipv4Addr::LOCALHOST.into());
         let agent = Agent { address, origin: address, process: Some(String::new()), ..Agent::default() };
         let (_, change) = registration::decode(route, &agent, &params, body, "").ok()?;
@@ -105,7 +106,7 @@ impl HostWrite {
         matches!(self.change, RegistryChange::Heartbeat(..))
     }
 
-    /// What it changes, and what must exist for that.
+    /// The subjects that the write changes, and those that must exist for it to succeed.
     pub fn subjects(&self) -> Vec<Subject> {
         let mut subjects = Vec::from_iter(self.parts.iter().map(|(subject, _)| subject.clone()));
         if let RegistryChange::Register(additions) = &self.change {

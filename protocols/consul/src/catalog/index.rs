@@ -1,16 +1,16 @@
-//! `X-Consul-Index` of the catalog: one number for the revisions of its two collections.
+//! `X-Consul-Index` of the catalog: one number for the revisions of its two collections, `services` (the
+//! field `entries`) and the registry.
 //!
-//! In a new ring it is their sum, which has at most 14 digits. In one from an earlier release it stays a
-//! weighted sum, so that it does not fall. While both revisions are small, such an index names one pair of
-//! them.
+//! The index is `entries + weight * (registry - 1)`. In a new ring the weight is 1, so that the index has at
+//! most 14 digits. In a ring from an earlier release the weight stays 2^24, so that the index does not fall.
 //!
-//! Large revisions, as those from the clock, do not fit into one number. A result then has only one valid
-//! index at a time: that of its last change, or of the floor. Neither of those revisions ever falls, so an
-//! equal sum shows that both are the same.
+//! While the revisions are *small*, an index can be split into the two again. Otherwise they are *large*, as
+//! those from the clock are, and a result has only one valid index at a time: that of its last change, or of
+//! the floor. Neither of those revisions ever falls, so an equal sum shows that both are the same.
 //!
 //! Invariants:
 //! 1. The index of a response is that of revisions at which its content was current.
-//! 2. After a change, a client gets a higher index than it has sent, unless this node is behind that.
+//! 2. After a change, a client gets a higher index than it has sent, unless this node is behind that index.
 //! 3. The index rises with each revision, up to the highest that a ring can have.
 
 use service::discovery::Revisions;
@@ -21,7 +21,8 @@ const REGISTRY_WEIGHT: u64 = 1 << 24;
 /// double.
 const WEIGHTED_REVISIONS_MAX: u64 = 1 << 27;
 
-/// The indexes of one result.
+/// The indexes of one result. `now` has the catalog's current revisions, and `changed_at` those since which
+/// the result has not changed, as far as this node knows.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Indexing {
     weight: u64,
@@ -36,7 +37,7 @@ impl Indexing {
         Indexing { weight: if is_short { 1 } else { REGISTRY_WEIGHT }, now, changed_at, floor }
     }
 
-    /// Revisions start at 1, so with an unused registry this is the revision of `services`.
+    /// The index of these revisions. They start at 1, so with an unused registry it is that of `services`.
     fn of(self, revisions: Revisions) -> u64 {
         let registry = revisions.registry.saturating_sub(1);
         let weighted = registry.min(WEIGHTED_REVISIONS_MAX) * (self.weight - 1);
@@ -55,7 +56,8 @@ impl Indexing {
         }
     }
 
-    /// The lowest revisions among the states up to now that have this index.
+    /// The lowest revisions among the states up to now that have this index. For example, with the weight
+    /// 2^24, the index `5 + 2 * 2^24` gives revision 5 of `services` and revision 3 of the registry.
     fn least(self, index: u64) -> Option<Revisions> {
         let registry_max = self.now.registry.min(index.checked_sub(1)? / self.weight + 1);
         let entries = index - registry_max.saturating_sub(1) * self.weight;
@@ -72,8 +74,8 @@ impl Indexing {
         })
     }
 
-    /// Whether no release can have issued this index yet. It may be from an earlier ring. Before its level
-    /// was raised to 3, a ring gave the plain sum, and clients may still have that.
+    /// Whether this ring cannot have issued the index yet, which may then be from an earlier ring. Before its
+    /// feature level was raised to 3, a ring gave the plain sum, and clients may still have such an index.
     fn is_in_future(self, index: u64) -> bool {
         index > self.of(self.now)
             || index < self.weight && index > Indexing { weight: 1, ..self }.of(self.now)
@@ -89,8 +91,8 @@ impl Indexing {
         self.has_large_revisions() && index >= self.of(self.changed_at)
     }
 
-    /// The index for a client that has sent `index`. Unless that is still valid, it is the same at all nodes
-    /// with this floor.
+    /// The index for a client that has sent `index`. That is `index` itself if the client has seen the last
+    /// change. Otherwise it is normally the agreed index, which is the same at all nodes with this floor.
     pub(crate) fn answer(self, index: u64) -> u64 {
         let last_change = self.of(self.agreed());
         let is_new = last_change > index || index > self.of(self.now);
@@ -99,6 +101,7 @@ impl Indexing {
         } else if self.has_large_revisions() || is_new {
             last_change
         } else {
+            // The client has missed a change, but the agreed index would not exceed its own (invariant 2).
             self.of(self.now)
         }
     }

@@ -1,4 +1,4 @@
-//! Nodes, instances and checks as Consul's JSON.
+//! Nodes, instances and checks as Consul's JSON. A *node* is here Consul's word for a machine.
 
 use crate::identity::{agent_addresses, node_id};
 use formats::discovery::instance::{self, Instance, Machine, Origin};
@@ -57,7 +57,7 @@ struct NodeIdentity<'a> {
     node: &'a str,
     address: String,
     datacenter: &'a str,
-    /// Never empty, because Java's client requires `wan` in an object.
+    /// `null` instead of an empty object, because Java's client requires `wan` in an object.
     tagged_addresses: Option<Cow<'a, Texts>>,
 }
 
@@ -71,6 +71,7 @@ pub(super) struct Node<'a> {
     indexes: Option<Indexes>,
 }
 
+/// The members that an instance has in both [`LocalService`] and [`Service`].
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct AgentService<'a> {
@@ -110,6 +111,7 @@ impl LocalService<'_> {
     }
 }
 
+/// An instance in the routes of the catalog and of health.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Service<'a> {
@@ -262,7 +264,7 @@ pub(super) fn service(instance: &Instance) -> Service<'_> {
     }
 }
 
-/// A check with the name of its node, and its instance unless it is one of the node itself.
+/// A check with the name of its node, and with its instance. That is `None` for a check of the node itself.
 pub(crate) type PlacedCheck<'a> = (&'a str, &'a instance::Check, Option<&'a Instance>);
 
 pub(crate) fn check((node, check, instance): PlacedCheck<'_>) -> Check<'_> {

@@ -1,5 +1,7 @@
-//! The fields that the parameter `filter` can name in each kind of element. Those of the service mesh exist,
-//! and are empty.
+//! The fields that the parameter `filter` can name in each kind of element. The fields of the service mesh
+//! exist, and are empty.
+//!
+//! Each function takes a field's path, such as `["Meta", "version"]`, and returns `None` if it is unknown.
 
 use filter::schema::FieldType::{self, Container, Flag, Numeric, Text};
 use filter::schema::Place::{self, Direct, InElements, Omitted};
@@ -43,6 +45,7 @@ pub(crate) fn check(path: &[&str]) -> Option<(Place, FieldType)> {
     }
 }
 
+/// Such an element has the fields of its node, and those of its instance with the prefix `Service`.
 pub(crate) fn catalog_entry(path: &[&str]) -> Option<(Place, FieldType)> {
     match path {
         ["ServiceName"] | ["NodeMeta", _] => Some((Direct, Text)),

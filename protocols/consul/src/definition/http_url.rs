@@ -1,6 +1,6 @@
 //! Rewrites the URL of an HTTP check, as Go's client accepts it, into a strict URL and a header.
 //!
-//! This happens at registration. So a password is as private as a header.
+//! This happens at registration, so that a password in the URL is stored as a header, and is as private.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,8 @@ const AUTHORIZATION: &str = "Authorization";
 /// These are escaped, besides all that is not ASCII. Control characters remain, so that the URL is refused.
 const ESCAPED: &AsciiSet = &AsciiSet::EMPTY.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
-/// Escapes the path and the query, and moves a login into `headers` unless they have one.
+/// Escapes the path and the query. A login in the URL becomes the header `Authorization`, unless `headers`
+/// has that already.
 pub(super) fn normalize(url: &str, headers: &mut Vec<(String, String)>) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));

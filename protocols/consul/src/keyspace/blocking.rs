@@ -1,5 +1,6 @@
-//! Blocking queries of keys and sessions. They wait at the node's watch hub, so any number of them costs the
-//! ring one long poll.
+//! Blocking queries of keys and sessions: reads that wait until their result has changed since the client's
+//! *index*, the `X-Consul-Index` of its last response. They wait at the node's watch hub, so any number of
+//! them costs the ring one long poll.
 //!
 //! Invariants:
 //! 1. A waiting query holds no data, and counts towards the node's memory.
@@ -67,8 +68,8 @@ impl Keyspace<'_> {
                 Err(error) => return Err(self.error(error)),
             }
         };
-        // A replica that lags has not seen all that the client has. An index that the ring has not reached is
-        // from an earlier ring.
+        // The replica that was read may lag behind the client, so changes up to the client's index are no
+        // news. But an index that the ring has not reached is from an earlier ring, and then every change is.
         let seen = if params.index <= watch.created_at() { params.index } else { 0 };
         loop {
             tokio::select! {
@@ -87,8 +88,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// The reader for the answer to a query that has waited. A stale one must not miss the change that has
-    /// ended the wait.
+    /// The reader for the answer to a query that has waited. A stale reader is set to the revision of the
+    /// change that has ended the wait, so that a lagging replica cannot hide that change.
     pub(crate) fn reader_after(&self, woken: Woken, params: &Params) -> Reader<'_> {
         match (woken, params.consistency) {
             (Woken::Changed(revision), Consistency::Stale(_)) => {
@@ -99,7 +100,8 @@ impl Keyspace<'_> {
     }
 
     /// For a query of many records: waits if they have not changed since the client's index. Returns the
-    /// reader for the answer, and that index if they still have not.
+    /// reader for the answer. If the records are still unchanged, it also returns the client's index, which
+    /// the answer repeats.
     pub(crate) async fn wait_for_range(
         &self,
         span: &KeyRange,

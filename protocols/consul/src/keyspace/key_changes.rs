@@ -1,4 +1,5 @@
-//! The revision at which each record was last written or deleted, for the most recent changes.
+//! The revision at which each record of Consul's keys was last written or deleted, for the most recent
+//! changes. `range_indexes` fills it from the collection's history.
 //!
 //! Invariant: it has every record that has changed after `known_after`, up to `up_to`.
 
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 use store::Key;
 use store::collection::KeyRange;
 
-/// Beyond this, the older half is forgotten.
+/// When the changes take more memory than this, the older half of them is forgotten.
 const BYTES_MAX: usize = 2 << 20;
 /// The memory of an entry without its key's bytes.
 const ENTRY_BYTES: usize = 96;
@@ -15,6 +16,7 @@ const ENTRY_BYTES: usize = 96;
 /// The last change of a range after a client's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
+    /// The range has not changed since the index.
     None,
     /// The query has read it.
     BeforeRead,
@@ -42,7 +44,7 @@ fn entry_bytes(key: &Key) -> usize {
 }
 
 impl KeyChanges {
-    /// Anything may have changed up to `revision`.
+    /// Starts without changes. Nothing is known about the changes up to `revision`.
     pub(super) fn new(revision: u64) -> KeyChanges {
         KeyChanges { known_after: revision, up_to: revision, ..KeyChanges::default() }
     }

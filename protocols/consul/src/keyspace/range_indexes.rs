@@ -1,7 +1,8 @@
-//! The indexes of ranges: the revision of their last change, or the [`Floor`] if that is later.
+//! The `X-Consul-Index` of a range of keys: the revision of its last change, or the [`Floor`] if that is
+//! later.
 //!
-//! The records do not show when another was deleted, so a node reads the collection's history since its last
-//! query of a range.
+//! The remaining records of a range do not show when a record was deleted. A node therefore reads the
+//! collection's history, from where its last query of any range stopped.
 //!
 //! Invariants:
 //! 1. A range had the same records at its index as in the response.
@@ -22,12 +23,14 @@ use tokio::time::timeout;
 const BATCHES_MAX: usize = 2;
 
 pub(crate) struct RangeIndexes {
+    /// The node's own API, because a caller may not be allowed to read the whole history.
     node: Api,
     collection: Key,
     floor: Floor<1>,
     /// The ring that the changes are from.
     ring: Mutex<Option<RingId>>,
     changes: Mutex<KeyChanges>,
+    /// Lets one query at a time read the history, so that the others use its result.
     reading: tokio::sync::Mutex<()>,
 }
 
@@ -57,6 +60,7 @@ impl RangeIndexes {
             let changes = self.changes_up_to(read).await;
             (changes.known_after, changes.of(span).min(read.revision))
         };
+        // The floor cannot raise an index that is the read revision already.
         if changed_at < read.revision && !read.consistency.is_stale() {
             self.floor.sync().await;
         }
@@ -74,7 +78,7 @@ impl RangeIndexes {
     async fn changes_up_to(&self, read: ReadAt) -> MutexGuard<'_, KeyChanges> {
         let patience = read.consistency.index_patience(read.age);
         if self.begin(read.revision) < read.revision && !patience.is_zero() {
-            // A failure shows below.
+            // After a failure or a timeout, the changes end too early, and are forgotten below.
             let _ = timeout(patience, Box::pin(self.read_history(read.revision))).await;
         }
         let mut changes = self.changes.lock();
@@ -84,8 +88,8 @@ impl RangeIndexes {
         changes
     }
 
-    /// The revision up to which changes are known. The first query in a ring starts at the floor, which then
-    /// need not rise.
+    /// Returns the revision up to which changes are known. The first query in a ring starts the changes at
+    /// the floor, so that it can read the history from there instead of raising the floor.
     fn begin(&self, revision: u64) -> u64 {
         let ring = self.node.info().peers.as_ref().and_then(|peers| peers.ring());
         let mut changes = self.changes.lock();

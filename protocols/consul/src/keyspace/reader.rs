@@ -1,4 +1,7 @@
-//! Reads the ranges of one request.
+//! Reads the ranges of one request, page by page.
+//!
+//! A *slot* is here the node's permission to read a page of many keys (`runtime::budget`). A node has only a
+//! few, which bounds the memory of the pages in flight.
 //!
 //! Invariants:
 //! 1. All of them are read at the revision of the first, until the reader restarts.
@@ -45,11 +48,14 @@ pub(crate) struct Reader<'a> {
     /// 0 before the first read.
     revision: u64,
     age: Duration,
+    /// The size of the results that were read at `revision`.
     kept_bytes: usize,
+    /// The memory that the call's account holds for results. Unlike `kept_bytes`, it survives a restart.
     reserved_bytes: usize,
+    /// The records that [`Reader::delayed_keys`] has visited.
     scanned_records: u64,
     keeps_slot: bool,
-    /// The slot of the last page, if it keeps that.
+    /// The slot of the last page, if `keeps_slot` is set.
     slot: Option<Slot>,
 }
 
@@ -82,8 +88,9 @@ impl<'a> Reader<'a> {
 
     /// A reader that keeps the slot of a large result while it waits for the result's index.
     ///
-    /// One change ends many blocking queries, whose index may then take a write to the ring. Meanwhile, all
-    /// of them would read their values, and the later ones would be refused for lack of memory.
+    /// One change ends many blocking queries, and their index may then need a write of the floor. Without the
+    /// slots, all of them would read their values meanwhile, and the later ones would be refused for lack of
+    /// memory.
     pub(super) fn keeping_slot(self) -> Reader<'a> {
         Reader { keeps_slot: true, ..self }
     }
@@ -115,7 +122,7 @@ impl<'a> Reader<'a> {
         self.age
     }
 
-    /// The records of one key. They do not count towards the limit.
+    /// The records of one key. They do not count towards [`RANGE_BYTES_MAX`].
     pub(crate) async fn key(&mut self, key: &Key) -> Result<Records, Error> {
         let (mut items, mut rest) = (Vec::new(), Some(layout::key_span(key)));
         while let Some(span) = rest {
@@ -126,7 +133,7 @@ impl<'a> Reader<'a> {
         Ok(Records::group(items).remove(key).unwrap_or_default())
     }
 
-    /// The records of several keys, in their order. Each value counts towards the limit.
+    /// The records of several keys, in their order. Each value counts towards [`RANGE_BYTES_MAX`].
     pub(super) async fn keys(&mut self, keys: &[&Key]) -> Result<Vec<Records>, Error> {
         // Only the leader runs a transaction, and a stale read must work without one.
         let is_one_read = keys.len() > 1 && !self.consistency.is_stale();
@@ -178,8 +185,8 @@ impl<'a> Reader<'a> {
         Ok(self.sessions(KeyRange::one(layout::session_key(id))).await?.pop())
     }
 
-    /// The keys with a prefix, each cut after the first `separator` behind it. The keys below such a cut are
-    /// skipped, not read.
+    /// The keys with a prefix. A key with `separator` after the prefix is replaced by its folder, and the
+    /// later pages of that folder are skipped, not read.
     pub(crate) async fn names(&mut self, prefix: &Key, separator: &[u8]) -> Result<Vec<Key>, Error> {
         let (mut names, mut rest) = (Vec::<Key>::new(), Some(layout::tree_span(prefix)));
         while let Some(span) = rest {
@@ -211,7 +218,7 @@ impl<'a> Reader<'a> {
         while let Some(span) = rest {
             let chunk;
             (chunk, rest) = self.chunk(span, Projection::Keys, PAGE).await?;
-            // No transaction could delete more.
+            // The caller deletes the whole prefix, and no transaction could delete more records.
             self.scanned_records += u64::try_from(chunk.len()).unwrap_or(KEYS_MAX);
             if self.scanned_records >= KEYS_MAX {
                 return Err(self.keyspace.error(StoreError::TooLarge.into()));
@@ -237,6 +244,7 @@ impl<'a> Reader<'a> {
     /// If that has happened after the reader's revision, the reader restarts, so that its next read includes
     /// the change.
     pub(crate) async fn has_changed(&mut self, span: &KeyRange, index: u64) -> Result<bool, Error> {
+        // A count also sets the reader's revision, if this is its first read.
         let counted = self.page(span.clone(), Projection::Count, PAGE).await?;
         if index >= self.revision {
             return Ok(false);
@@ -250,6 +258,7 @@ impl<'a> Reader<'a> {
             }
             Change::Unknown => {}
         }
+        // The node does not remember the changes since the index, so the history or the records have to tell.
         let is_large = counted.count > PAGE.keys_max || counted.next.is_some();
         // The index is usually recent, so the history since then is shorter than a large range. Only the
         // leader serves it.
@@ -372,6 +381,7 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The limit of a stale read. [`Duration::MAX`] stands for none.
 fn limit(age_max: Duration) -> Option<Duration> {
     (age_max < Duration::MAX).then_some(age_max)
 }

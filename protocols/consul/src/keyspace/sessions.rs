@@ -59,6 +59,7 @@ impl Keyspace<'_> {
     }
 
     /// Like [`Keyspace::destroy_session`], without authorization.
+    /// If the lock delay could not move to a new lease, a task revokes the old one after the delay.
     pub(crate) async fn end_session(&self, session: &Session) -> Result<(), Error> {
         if let Some(delay) = sessions::destroy(self, session).await? {
             let (collections, name) = (self.collections().clone(), self.name.clone());

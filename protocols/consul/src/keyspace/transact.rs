@@ -39,6 +39,7 @@ impl Keyspace<'_> {
         loop {
             match self.attempt(reader, operations).await {
                 Ok(Some(outcome)) => return Ok(outcome),
+                // A revision that was compacted during the read is repeated like a conflict.
                 Err(error) if !error.is(errors::REVISION_COMPACTED) => return Err(error),
                 Ok(None) | Err(_) => {}
             }
@@ -82,6 +83,7 @@ impl Keyspace<'_> {
     }
 }
 
+/// The lock of [`TURNS`] for the first key that the operations write.
 fn turn_of(operations: &[Operation]) -> &'static Mutex<()> {
     let mut hasher = DefaultHasher::new();
     operations
@@ -92,8 +94,8 @@ fn turn_of(operations: &[Operation]) -> &'static Mutex<()> {
     &TURNS[usize::from(hasher.finish().to_le_bytes()[0])]
 }
 
-/// Reads what the operations name. Each counts towards the limit, also if it repeats another, because each
-/// can return its entries.
+/// Reads the records that the operations name. Each operation counts towards the reader's limit, even if it
+/// repeats another, because each can return its records.
 async fn load(reader: &mut Reader<'_>, operations: &[Operation]) -> Result<Draft, Error> {
     let mut draft = Draft::default();
     let keys: Vec<&Key> = operations.iter().filter(|op| !op.verb.is_on_tree()).map(|op| &op.key).collect();

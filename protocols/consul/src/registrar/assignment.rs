@@ -1,4 +1,7 @@
-//! Divides work between the runners by rendezvous hashing (Thaler and Ravishankar, 1998).
+//! Divides checks and background tasks between the *runners*, which are the nodes that run checks, by
+//! rendezvous hashing (Thaler and Ravishankar, 1998).
+//!
+//! A runner's score for a task is the product of their hashes, and the runner with the highest score does it.
 //!
 //! Invariant: nodes with the same registry agree on the assignment, and a runner that comes or goes moves
 //! only its own share.
@@ -45,6 +48,7 @@ impl<'a> Assignment<'a> {
         let candidate = |id: &'a Id| Candidate {
             name: &id.node,
             ip: id.node.parse().ok().map(|address: SocketAddr| address.ip()),
+            // An odd factor loses no bits of the task's hash in the product.
             hash: hash(id) | 1,
         };
         Assignment { own, candidates: runners.map(candidate).collect() }
@@ -56,16 +60,18 @@ impl<'a> Assignment<'a> {
         self.candidates.iter().max_by_key(|c| c.hash.wrapping_mul(task)).is_some_and(|c| c.name == self.own)
     }
 
-    /// Whether a check calls a loopback address, and the runner that could reach it is gone. Its state then
-    /// says nothing about its target.
+    /// Whether a check calls the loopback address of the machine `local_to`, and the runner there that could
+    /// reach it is gone. The check's state then says nothing about its target.
     pub(crate) fn is_stranded(&self, probe: &ProbeRecord, local_to: Option<IpAddr>) -> bool {
         let was_local =
             probe.reached_by.parse().is_ok_and(|runner: SocketAddr| Some(runner.ip()) == local_to);
         was_local && self.candidates.iter().all(|c| c.ip != local_to)
     }
 
-    /// This runner's duty for a check. `local_to` is the machine whose loopback address the check calls: a
-    /// runner there comes first.
+    /// This runner's duty for a check. `local_to` is the machine whose loopback address the check calls.
+    ///
+    /// A runner on that machine comes first. Among equals, the runner that last got no response comes last,
+    /// and the one that last reached the target comes first. The score decides the rest.
     pub(crate) fn duty(&self, check: &Id, probe: &ProbeRecord, local_to: Option<IpAddr>) -> Option<Duty> {
         let check = hash(check);
         let rank = |c: &Candidate<'_>| {

@@ -1,8 +1,10 @@
-//! What clients can change in the registry, and the records that each change writes.
+//! What clients can change in the registry, and the records that each change writes. A *node* is here
+//! Consul's word for a machine, and a *host* is a node that runs `kvnode agent`.
 //!
 //! Invariants:
 //! 1. A caller may change an instance and its checks if it may write `NAME/` in the collection `services`,
-//!    both for the old name and for the new one. A node and its checks concern all services.
+//!    both for the old name and for the new one. To change a node or its own checks, the caller must be
+//!    allowed to write all services.
 //! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent
 //!    deregistration conflicts.
 //! 3. A change that leaves everything as it is writes nothing.
@@ -39,9 +41,9 @@ pub(crate) fn maintenance_id(service_id: &str) -> String {
 pub(crate) struct NewCheck {
     /// Its ID on its node.
     pub(crate) id: String,
-    /// Its record. If it exists and has a TTL or a probe, it keeps its state.
+    /// Its record. A check with a TTL or a probe that exists already keeps its state and output.
     pub(crate) record: CheckRecord,
-    /// How the ring runs it, if it does.
+    /// How a runner or an agent runs the check. `None` for a TTL check, and for one whose state clients set.
     pub(crate) probe: Option<ProbeRecord>,
 }
 
@@ -83,13 +85,13 @@ pub(crate) enum RegistryChange {
     RemoveNode,
     /// Sets the state and output of the TTL check with this ID, and restarts its TTL.
     Heartbeat(String, Status, String),
-    /// Registers the node as the host of an agent, and restarts the TTL of its health, unless this process of
-    /// the agent has left.
+    /// Registers the node as the host of an agent, and restarts the TTL of its health. The string identifies
+    /// the agent's process, and the change fails if that process has left.
     KeepHostAlive(NodeRecord, Option<String>),
     /// Removes the node and everything on it, if its agent is dead.
     RemoveDeadHost,
-    /// Removes the node and everything on it, if it is the host with this address. Records that this process
-    /// of its agent has left.
+    /// Removes the node and everything on it, if it is the host with this address. The second string
+    /// identifies the agent's process, which is then recorded as having left.
     RemoveOwnHost(String, Option<String>),
 }
 
@@ -139,6 +141,7 @@ impl Planner<'_, '_> {
             }
             RegistryChange::RemoveOwnHost(address, process) => {
                 host::authorize(self.caller)?;
+                // A repetition of the last heartbeat must not remove the host of a later process.
                 let is_first = process.as_ref().is_none_or(|process| host::mark_as_left(self.plan, process));
                 if is_first
                     && registry.nodes.get(&self.id("")).is_some_and(|node| node.record.address == *address)
@@ -208,7 +211,7 @@ impl Planner<'_, '_> {
                 additions.checks.iter().filter(|c| c.record.service_id == *owner).map(|c| c.id.clone()),
             );
             self.register_check(check, additions)?;
-            // Maintenance mode and the health of the host always find a place.
+            // Maintenance mode and the health of the host do not count towards the limit.
             if ids
                 .difference(&removed)
                 .filter(|id| **id != maintenance_id(owner) && *id != HOST_CHECK)
@@ -248,6 +251,7 @@ impl Planner<'_, '_> {
             let service = added.or_else(|| Some(&registry.services.get(&owner)?.record));
             let service = service.ok_or_else(|| unknown_service(&owner, additions.is_maintenance()))?;
             authorize_change(self.caller, Some(&service.name))?;
+            // A new check writes its instance again (invariant 2).
             if old.is_none() {
                 self.plan.put(Kind::Service, &owner, service);
             }
@@ -256,6 +260,7 @@ impl Planner<'_, '_> {
             Some(probe) => {
                 self.caller.authorize(Permission::Checks)?;
                 let old = registry.probes.get(&id).map(|old| &old.record);
+                // An unchanged definition keeps what runners and agents have noted in its record.
                 match old.filter(|old| old.definition == probe.definition) {
                     Some(old)
                         if probe.agent_process.is_none() || probe.agent_process == old.agent_process => {}

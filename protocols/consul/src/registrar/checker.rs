@@ -1,11 +1,14 @@
-//! Runs the checks that are assigned to this node, each in a task of its own. Those of a host with an agent
-//! are left to that.
+//! Runs the checks that are assigned to this node, each in a task of its own. The checks of a host with an
+//! agent are left to that agent.
+//!
+//! A check's *probe* record says how to run it. A runner that gets no response writes a *suspicion* there,
+//! which hands the check to the next runner for a second opinion (`verdict`).
 //!
 //! Invariants:
 //! 1. A result is written only if the check and this node's registration as a runner are as they were before
 //!    the run began.
-//! 2. The open connections and name lookups are bounded. Critical checks have their own bounds, and so have
-//!    new and suspected ones, so that targets that never answer delay no others.
+//! 2. The open connections and name lookups are bounded, separately for three groups: critical checks, new or
+//!    suspected ones, and the others. Targets that never answer thus delay no healthy ones.
 
 use crate::registrar::assignment::{Assignment, Duty, hash};
 use crate::registrar::plan::Plan;
@@ -30,7 +33,7 @@ use tracing::{debug, warn};
 
 /// A standby runs a check once in this many intervals.
 const STANDBY_INTERVALS: u32 = 3;
-/// The most concurrent runs of each of those groups. Each also gets at most a sixteenth of the open files.
+/// The most concurrent runs of each group of checks. Each also gets at most a sixteenth of the open files.
 const RUNS_MAX: u64 = 512;
 /// The most concurrent name lookups of each group. Each occupies a thread.
 const LOOKUPS_MAX: usize = 32;
@@ -48,6 +51,7 @@ struct Shared {
     /// Whether the log already says that results cannot be written.
     has_warned: AtomicBool,
     critical: Permits,
+    /// For the checks that are new or suspected.
     undecided: Permits,
     others: Permits,
 }
@@ -124,6 +128,8 @@ impl Checker {
                 Some(old) if old.continues_as(duty, probe) => old,
                 old => {
                     let is_new = registry.checks.get(id).is_some_and(|check| check.record.output.is_empty());
+                    // With the same duty, the old task has ended for a new definition or suspicion. An urgent
+                    // task runs its check at once, and not only at its place in the interval.
                     let is_changed = old.is_some_and(|old| old.duty == duty);
                     let is_urgent =
                         duty == Duty::Primary && (is_new || is_changed || probe.record.suspected.is_some());
@@ -170,10 +176,11 @@ impl Shared {
         })
     }
 
-    /// `None` if it changed nothing.
+    /// Runs the check and writes the verdict. `None` if nothing was written.
     async fn run_once(&self, id: &Id, duty: Duty, judge: &mut Judge, written_at: &mut Instant) -> Option<()> {
         let permits = self.permits_for(&*self.registry()?, id)?;
         let _permit = permits.runs.acquire().await;
+        // What a result rests on, which must be the same before and after the run (invariant 1).
         let basis = |registry: &Registry| {
             let (check, probe) = (Arc::clone(registry.checks.get(id)?), Arc::clone(registry.probes.get(id)?));
             // The task may not have been stopped yet.
@@ -199,6 +206,7 @@ impl Shared {
         let (mut new_check, mut new_probe) =
             (check.clone(), ProbeRecord { suspected: None, ..probe.clone() });
         let is_local = local_to(&probe.definition) == Some(self.api.info().overlay_addr.ip());
+        // This runner reaches a target that others may not reach, so it keeps or takes over the check.
         if outcome.has_response && (is_local || duty == Duty::Standby) {
             (new_probe.reached_by, new_probe.failed_at) = (self.own.node.clone(), String::new());
         }

@@ -50,8 +50,8 @@ pub(crate) async fn apply(
     }
 }
 
-/// Refuses registrations long before the nodes' copies overflow. This limit refuses no change of state, and
-/// an instance that exists can change its tags for longer than new ones are admitted.
+/// Refuses registrations long before they overflow the nodes' catalogs. A change of state is never refused.
+/// An update of an existing instance or host gets a quarter more space than a new one.
 async fn check_space(
     api: &Api,
     caller: &Caller,
@@ -83,7 +83,7 @@ async fn check_space(
     admitted.map_err(|e| collection_error(&collection(), e).into())
 }
 
-/// Half of a record is for the output of a check.
+/// Refuses a record of more than half the limit. The other half is kept for the output of a check.
 pub(crate) fn check_record_size(record_bytes: usize) -> Result<(), Error> {
     if record_bytes > RECORD_BYTES_MAX / 2 {
         let cause = format!(

@@ -1,5 +1,5 @@
-//! The records of a host with an agent: its node, and a TTL check of that node which only the agent's
-//! heartbeat passes.
+//! The records of a *host*, which is a machine that runs `kvnode agent`: its node record, and a TTL check of
+//! that node which only the agent's heartbeat keeps passing. The host is *dead* once that TTL has expired.
 
 use crate::registrar::plan::Plan;
 use crate::response::Error;
@@ -49,14 +49,16 @@ pub(super) fn keep_alive(plan: &mut Plan<'_>, node: &str, new: &NodeRecord) -> R
     Ok(())
 }
 
-/// Returns false if the process has left before. The marker is under the empty name, which no node has.
+/// Writes the marker that this process of an agent has left. Returns false if it has left before. The marker
+/// is stored under the empty node name, which no node has.
 pub(super) fn mark_as_left(plan: &mut Plan<'_>, process: &str) -> bool {
     let marker = Id::new("", process);
     plan.put_marker(&marker, LEFT_TTL_S);
     plan.registry.heartbeats.get(&marker).is_none()
 }
 
-/// Heartbeats are hedged, so a slow node can receive one after the last.
+/// Refuses a heartbeat of a process that has left. An agent may send a heartbeat to several nodes, so a slow
+/// node can receive one after the last.
 pub(super) fn refuse_if_left(plan: &mut Plan<'_>, process: &str) -> Result<(), Error> {
     let marker = Id::new("", process);
     plan.depend_on(Kind::Heartbeat, &marker);
@@ -69,8 +71,8 @@ pub(super) fn refuse_if_left(plan: &mut Plan<'_>, process: &str) -> Result<(), E
     Err(Error::from(report).with_status(StatusCode::GONE))
 }
 
-/// Makes some more checks of a dead host critical, so that its instances do not return with their states from
-/// before. `None` if all are.
+/// A plan that makes the next batch of a dead host's checks critical, so that its instances do not return
+/// with their states from before. `None` if the host is not dead, or all its checks are critical.
 pub(crate) fn reset_checks<'r>(registry: &'r Registry, node: &str) -> Option<Plan<'r>> {
     registry.host_health(node).filter(|health| health.is_expired)?;
     let mut ids =
@@ -85,7 +87,7 @@ pub(crate) fn reset_checks<'r>(registry: &'r Registry, node: &str) -> Option<Pla
     Some(plan)
 }
 
-/// The error for deregistering a live host, or the health of any.
+/// The error for deregistering a live host, or the health check of any host.
 pub(super) fn kept_by_agent(node: &str) -> Error {
     let report = Diagnostic::new(
         errors::REMOVE_REFUSED,

@@ -2,8 +2,8 @@
 //! read or watch it.
 //!
 //! Invariants:
-//! 1. An instance has a copy there while it is not critical. Copies follow from the current state, so a lost
-//!    or late write is corrected.
+//! 1. An instance with an IP address has a *copy* there while it is not critical. The copies are computed
+//!    from the current state, so a lost or late write is corrected.
 //! 2. A key that is no copy is never changed.
 
 use crate::registrar::assignment::Assignment;
@@ -22,8 +22,8 @@ use store::{CollectionEdit, Key, LeaseId};
 const TXN_KEYS_MAX: usize = 64;
 const ROUND_KEYS_MAX: usize = 1024;
 
-/// Conditional writes. Deletions go first and alone, because a node whose memory is full may accept nothing
-/// else.
+/// The conditional writes that bring the copies up to date. Deletions go first and in transactions of their
+/// own, because a node whose memory is full may accept nothing else.
 #[derive(Default)]
 pub(crate) struct Corrections {
     deletions: Vec<Op>,

@@ -1,4 +1,7 @@
-//! Writes that are derived from one state of the registry.
+//! A *plan*: the writes that are derived from one state of the registry, and their commit.
+//!
+//! A TTL check that is not critical has a *heartbeat* record, an empty marker on a lease with the check's
+//! TTL. A plan grants, renews and revokes those leases.
 //!
 //! Invariant: they apply together, and only if every record that they write or depend on is still as in that
 //! state.
@@ -29,11 +32,14 @@ enum Write {
 
 pub(crate) struct Plan<'a> {
     pub(crate) registry: &'a Registry,
+    /// The records that must be unchanged at the commit. They include those of `writes`.
     reads: BTreeSet<(Kind, Id)>,
     writes: BTreeMap<(Kind, Id), Write>,
     /// Comparisons and operations on ranges.
     txn: Txn,
+    /// The leases of heartbeats that stay, which are renewed before the commit.
     renewals: Vec<LeaseId>,
+    /// The leases of heartbeats that are replaced or deleted, which are revoked after the commit.
     obsolete_leases: Vec<LeaseId>,
 }
 
@@ -129,6 +135,8 @@ impl<'a> Plan<'a> {
     /// Writes a check if it has changed, and restarts its TTL.
     pub(crate) fn write_check(&mut self, id: &Id, mut record: CheckRecord) {
         let old = self.registry.checks.get(id).map(|old| &old.record);
+        // A recovery stores the last revision at which the check was critical, so that a session which is
+        // tied to the check ends even after a brief failure.
         let recovers = record.status != Status::Critical && !self.registry.is_healthy(id);
         record.critical_at =
             old.and_then(|old| if recovers { Some(self.registry.revision()) } else { old.critical_at });
@@ -197,7 +205,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Commits the writes. Returns false after a conflict.
+    /// Commits the writes. Returns false after a conflict, which includes a lease that has expired meanwhile.
     pub(crate) async fn commit(self, collections: &Collections) -> Result<bool, CollectionError> {
         if !self.renewals.is_empty() && !collections.renew_all(&collection(), self.renewals.clone()).await? {
             return Ok(false);
@@ -248,7 +256,7 @@ impl<'a> Plan<'a> {
     fn unchanged(&self, kind: Kind, id: &Id) -> Compare {
         match self.registry.mod_revision(kind, id) {
             Some(revision) => compare(kind.key(id), Relation::Equal, revision),
-            // The key may exist with a malformed record.
+            // The key may exist with a malformed record, so the test is only that it was not written since.
             None => compare(kind.key(id), Relation::Less, self.registry.revision() + 1),
         }
     }

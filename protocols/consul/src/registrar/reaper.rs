@@ -1,8 +1,8 @@
 //! Deregisters instances whose check has been critical for longer than they asked for, and hosts that stay
 //! dead.
 //!
-//! Invariant: it is never early. The time starts again when the check moves to another runner, and after an
-//! outage. It does not run while a recovery could not be seen or written.
+//! Invariant: nothing is deregistered early. The time starts again when the check moves to another runner,
+//! and after an outage. It does not count while a recovery of the check could not be seen or written.
 
 use crate::autopilot;
 use crate::registrar::assignment::Assignment;
@@ -30,7 +30,8 @@ struct CriticalSince {
 pub(crate) struct Reaper(BTreeMap<Id, CriticalSince>);
 
 impl Reaper {
-    /// Notes which of this runner's checks are critical.
+    /// Notes which of this runner's checks are critical, and since when. The checks of a dead host's
+    /// instances do not count, because nothing runs them.
     pub(crate) fn observe(&mut self, registry: &Registry, assignment: &Assignment<'_>) {
         let before = core::mem::take(&mut self.0);
         for (id, check) in registry.checks.iter() {
@@ -55,7 +56,7 @@ impl Reaper {
         }
     }
 
-    /// Deregisters what is due in the registry that was last observed.
+    /// Deregisters what is due in the registry that was last observed. An owner with an empty ID is a host.
     pub(crate) async fn reap(&mut self, registry: &Registry, api: &Api) {
         let collections = api.collections();
         let removes_hosts = api
@@ -68,8 +69,8 @@ impl Reaper {
             .filter(|id| removes_hosts || !id.local.is_empty())
             .take(BATCH_MAX)
             .collect();
-        // A ring without room for changes of health still deletes, but refuses a lease, as it refuses the
-        // write of a recovery.
+        // The checks may be critical only because a full ring has refused to write their recovery. Such a
+        // ring still deletes, but refuses a lease, so a grant reveals that state.
         if !instances.is_empty() && collections.grant(&collection(), None, 1).await.is_err() {
             return self.0.values_mut().for_each(|since| since.at = Instant::now());
         }

@@ -1,4 +1,5 @@
-//! This node's share of the registry's background work.
+//! This node's share of the registry's background work. As a *runner*, it runs checks, deregisters what stays
+//! critical, copies instances to `services` (the mirror), and ends sessions whose checks have failed.
 //!
 //! Invariants:
 //! 1. A node gets work only while it renews the lease of its runner record, so the work of one that is dead
@@ -113,11 +114,13 @@ impl Runner {
         }
     }
 
-    /// One runner ends the sessions whose checks have failed. With the last check the runners go too, so then
-    /// every node does.
+    /// One runner ends the sessions whose checks have failed. After the last registration is gone there are
+    /// no runners, so then every node does that.
     async fn end_sessions(&self) -> ! {
         let (caller, indexes) = (Caller::default(), RangeIndexes::new(&self.api));
         let keyspace = Keyspace::new(&self.api, &caller, &indexes);
+        // `seen` is the last revision that was handled, and an unused registry has revision 1. `done` is that
+        // revision if this node did the work. Without it, all sessions with checks are examined.
         let (mut seen, mut done) = (1, None);
         loop {
             let registry =
@@ -156,7 +159,7 @@ impl Runner {
     }
 }
 
-/// The limit is for a round during which the process was paused.
+/// Rests after a round that began at `began`. The cap is for a round during which the process was paused.
 fn rest(began: Instant) -> impl Future<Output = ()> {
     sleep((began.elapsed() * REST_FACTOR).min(2 * TICK))
 }

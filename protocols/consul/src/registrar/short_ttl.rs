@@ -1,5 +1,5 @@
-//! Ends the TTLs below a second on time. Leases count whole seconds, so the node that has renewed one revokes
-//! it.
+//! Ends the TTLs of checks that are below a second on time. Leases count whole seconds, so the node that has
+//! renewed the lease of such a check revokes it when the exact TTL has passed.
 //!
 //! Invariant: a lease is revoked only after its leader has reported that the TTL has passed. If this node
 //! fails, the lease expires.
@@ -15,7 +15,7 @@ use service::Api;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
-/// Further checks are left to their leases.
+/// The most timers that run at once. Further checks fail only when their leases expire.
 const TIMERS_MAX: usize = 1024;
 static TIMERS: Semaphore = Semaphore::const_new(TIMERS_MAX);
 
@@ -43,6 +43,7 @@ fn start(api: &Api, id: Id, ttl_ms: Option<u32>) {
     }
 }
 
+/// Revokes the check's lease, unless another heartbeat has renewed it meanwhile.
 async fn expire(node: &Api, id: &Id) -> Option<()> {
     let registry = node.catalog().current_registry()?;
     let (ttl_ms, lease) = (registry.checks.get(id)?.record.short_ttl_ms?, registry.heartbeats.get(id)?.lease);

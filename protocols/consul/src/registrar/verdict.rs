@@ -1,9 +1,9 @@
-//! Decides what the result of one run changes.
+//! Decides what the result of one run of a check changes.
 //!
 //! Invariants:
-//! 1. A runner that gets no response does not mark a check as failing. It hands the check over, and the next
-//!    runner decides. That takes a quorum and a second run, so a node that is cut off, paused or out of
-//!    sockets marks nothing critical.
+//! 1. A runner that gets no response does not mark a check as failing. It hands the check over with a
+//!    *suspicion*, and the next runner decides. That takes a quorum and a second run, so a node that is cut
+//!    off, paused or out of sockets marks nothing critical.
 //! 2. A result with the stored state is not written, except for the first output, and the changed output of a
 //!    failing check once a minute.
 
@@ -39,9 +39,12 @@ impl Judge {
     ) -> Verdict {
         let thresholds = probe.definition.thresholds.unwrap_or_default();
         let has_failed = outcome.status == Status::Critical;
+        // The streak gives a state only once enough results in a row have reached the check's threshold.
         let status = match (self.0.record(outcome.status, check.status, thresholds), probe.suspected) {
             _ if has_failed && duty == Duty::Standby => return Verdict::Nothing,
             (_, Some(suspected)) if has_failed => {
+                // This failure confirms the suspicion. The other runner has counted up to the threshold, so
+                // this one continues from there.
                 self.0.failures =
                     if suspected == Status::Critical { thresholds.critical } else { thresholds.warning };
                 return Verdict::Write(suspected);

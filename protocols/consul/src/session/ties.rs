@@ -1,4 +1,7 @@
-//! Sessions that end with a check. The two are in different collections, so a runner ends them.
+//! Sessions that are *tied* to health checks, and end when one of them fails.
+//!
+//! Sessions and checks are in different collections, so one transaction cannot change both. Instead, a
+//! runner, which is a node that runs checks, sees the failure and ends the session afterwards.
 //!
 //! Invariants:
 //! 1. Whether a session has to end follows from its record and the current registry, also if the check has
@@ -22,7 +25,7 @@ use service::discovery::access::may_read;
 use std::collections::BTreeSet;
 use tracing::info;
 
-/// With more nodes than this, it is quicker to read all sessions.
+/// With failures on more machines than this, it is quicker to read all sessions.
 const NODES_MAX: usize = 16;
 /// How many sessions are ended at a time.
 const ENDINGS_MAX: usize = 128;
@@ -75,7 +78,8 @@ fn require_node(registry: &Registry, node: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// A host without an agent has no health, and counts as alive.
+/// The ties for a new session, or `None` if it has no checks. Fails if a check is missing or critical. A
+/// machine without an agent has no [`HOST_CHECK`], and counts as alive.
 fn ties(registry: &Registry, caller: &Caller, record: &SessionRecord) -> Result<Option<Ties>, Error> {
     let has_agent = registry.host_health(&record.node).is_some();
     let checks: Vec<String> =
@@ -104,7 +108,8 @@ fn critical(check: &str) -> Error {
     Error::invalid_setting(text, "a session ends when one of its checks is critical".to_owned())
 }
 
-/// The check because of which a session has to end.
+/// The check because of which a session has to end. That is one which is gone or critical, or which was
+/// registered again or was critical since the session began.
 fn failed_check<'a>(registry: &Registry, record: &'a SessionRecord) -> Option<&'a str> {
     // The host may have got its agent after the session was created.
     if named_checks(record).any(|id| id == HOST_CHECK)
@@ -122,7 +127,7 @@ fn failed_check<'a>(registry: &Registry, record: &'a SessionRecord) -> Option<&'
     })
 }
 
-/// Ends the sessions of these nodes, or of all, whose checks have failed.
+/// Ends the sessions whose checks have failed, on these machines, or with `None` on all.
 pub(crate) async fn end_failed(keyspace: &Keyspace<'_>, nodes: Option<BTreeSet<&str>>) -> Result<(), Error> {
     let mut spans = match nodes.filter(|nodes| nodes.len() <= NODES_MAX) {
         Some(nodes) => nodes.into_iter().flat_map(layout::node_sessions_spans).collect(),

@@ -21,7 +21,8 @@ pub(super) fn summary_json(api: &Api, c: &CollectionSummary) -> Json {
     })
 }
 
-/// The collection that the page has open. If it has no summary, `is_sure` says whether all nodes were heard.
+/// The collection that the page has open. If it has no summary, `is_sure` says whether all nodes have
+/// answered, so that it certainly does not exist.
 pub(super) fn chosen_json(api: &Api, name: &Key, listed: &CollectionListing) -> Json {
     let summary = listed.collections.iter().find(|c| c.name == *name);
     let caller = api.handle().caller();
@@ -39,7 +40,8 @@ pub(super) fn chosen_json(api: &Api, name: &Key, listed: &CollectionListing) -> 
     })
 }
 
-/// A missing field is refused, so that only an explicit `null` removes a quota.
+/// Sets the quota of keys or of bytes. A missing field is refused, so that only an explicit `null` removes a
+/// quota.
 pub(super) async fn set_quota(api: &Api, name: Key, body: &Json) -> Answer {
     if let Some(given) = body.get("quota_keys") {
         if !given.is_null() && !given.is_u64() {

@@ -1,4 +1,5 @@
-//! The hosts of agents. A host names its services, so the caller must be allowed to read all of those.
+//! The hosts that run `kvnode agent`. A host names its services, so the caller must be allowed to read all
+//! services.
 
 use super::reader::Reader;
 use crate::paging;

@@ -50,8 +50,8 @@ async fn remaining_ms(reader: &mut Reader<'_>, lease: LeaseId) -> Result<Option<
     Ok(if let LeaseState::Live(view) = state { Some(view.remaining_ms) } else { None })
 }
 
-/// One page of keys. With `folders`, the keys that share the next part of their path are one entry, and are
-/// not read.
+/// One page of keys. With `folders`, the keys that share the next part of their path are one entry, and the
+/// listing skips to the end of that folder.
 pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let prefix = field(body, "prefix");
     let limit = body["keys_max"].as_u64().unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX);
@@ -61,7 +61,8 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     }
     let (mut entries, mut room, mut times) = (Vec::new(), limit, BTreeMap::new());
     let (mut revision, mut next, mut budget) = (None, None, NameBudget::default());
-    // Every round but the last adds an entry.
+    // A round lists one key more than the page has room for, to learn where the next page starts. Keys that a
+    // folder swallows take no room, so several rounds may be needed. All but the last add an entry.
     'rounds: while !span.is_empty() {
         let range =
             RangeQuery { projection: Projection::Keys, limit: room + 1, ..RangeQuery::of(span.clone()) };

@@ -50,6 +50,7 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
 pub(super) async fn one(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let id = lease_field(body, "lease")?;
     let state = reader.lease(id).await.map_err(|e| api_error_json(&e))?;
+    // Without a quorum, a stale list of the IDs still shows whether the lease exists.
     let is_missing = matches!(state, LeaseState::UnknownWithoutQuorum)
         && !reader.lease_ids().await.map_err(|e| api_error_json(&e))?.contains(&id);
     Ok(json!({ "lease": lease_json(id, state, &mut NameBudget::default()).filter(|_| !is_missing) }))

@@ -1,8 +1,8 @@
 //! The locks and elections in a collection.
 //!
-//! The store does not know of locks, so a page of keys is scanned for their names, which also works as a
-//! stale read. If more keys follow, the keys of the leases are searched instead, since every lock has a
-//! lease. Each queue is then read by itself.
+//! A lock is a queue of keys under its name, each with a lease, and the oldest key holds it. The store does
+//! not know of locks, so a page of keys is scanned for their names, which also works as a stale read. If more
+//! keys follow, the keys of the leases are searched instead. Each queue is then read by itself.
 
 use super::keys::{span_of, successor};
 use super::names::{NameBudget, hex, key_json, lease_text};
@@ -28,7 +28,7 @@ const QUEUE_MAX: u64 = 10;
 const VALUE_BYTES_MAX: usize = 200;
 
 fn lock_name(key: &Key, lease: LeaseId) -> Option<&str> {
-    // The revision decides only the place in the queue.
+    // The revision decides only the place in the queue, so any will do for the name.
     locks::lock_name(KeyFacts { key: key.as_bytes(), lease: lease.0, create_revision: 0 })
 }
 

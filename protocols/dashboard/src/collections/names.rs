@@ -1,7 +1,7 @@
 //! Keys and lease IDs as the pages send and receive them.
 //!
-//! A key in a collection may be any bytes. One that is not UTF-8 has an escaped text for display, and `hex`
-//! to name it by.
+//! A key in a collection may be any bytes. One that is not UTF-8 has an escaped text for display, and the
+//! field `hex`, by which the page names it in requests.
 
 use crate::response::{JsonResponse, bad_request, field};
 use serde_json::{Value as Json, json};

@@ -1,5 +1,5 @@
-//! The reads of one collection that make up a view, with the caller's permissions and a fallback to stale
-//! reads.
+//! The reads of one collection that make up one response of the dashboard, a *view*. They have the caller's
+//! permissions, and fall back to stale reads without a quorum.
 
 use crate::fallback::Fallback;
 use auth::{Permission, Scope};
@@ -51,6 +51,7 @@ impl<'a> Reader<'a> {
         collection_error(&self.collection, error)
     }
 
+    /// The result of `read`, or `None` if a stale read has to replace it.
     async fn linearizable<T>(
         &self,
         read: impl Future<Output = Result<T, CollectionError>>,

@@ -28,7 +28,7 @@ fn instance_json(instance: &Instance) -> Json {
     json
 }
 
-/// Orders instances for paging. Like a key of `services`, it starts with `NAME/`.
+/// The key by which instances are ordered for paging. Like a key of `services`, it starts with `NAME/`.
 fn position(name: &str, instance: &Instance) -> Key {
     match instance.origin {
         Origin::Entry | Origin::Report => Key::new(instance.id.as_bytes()),
@@ -45,6 +45,7 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
         .clamp(1, ITEMS_MAX);
     let (prefix, span) = (field(body, "prefix"), span_of(body, field(body, "prefix"))?);
     let view = reader.catalog(&span).await.map_err(|e| api_error_json(&e))?;
+    // The first `limit + 1` instances by position. The last of them is where the next page starts.
     let mut first = BTreeMap::new();
     for name in view.names().into_iter().filter(|name| name.starts_with(prefix) || prefix.starts_with(name)) {
         if first.len() > limit
