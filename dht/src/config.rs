@@ -11,8 +11,7 @@ use ring::{NodeId, NodeRef, Profile, RingId, Zone};
 
 /// The number of replicas of each partition, unless the operator chooses another.
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
-/// In one iteration of the event loop, *finds* (queries by a filter on JSON values) may do `slice_work_bytes`
-/// divided by this.
+/// In one loop iteration, finds may do `slice_work_bytes` divided by this.
 const FIND_SLICE_DIVISOR: usize = 16;
 /// Work is light if this many inputs like it fit into a slice.
 const LIGHT_INPUTS_PER_SLICE: usize = 16;
@@ -25,8 +24,7 @@ const SETTLE_STEPS_MIN: usize = 16;
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
 const HEADER_BYTES: usize = 1 << 10;
-/// A replica's *change log* names the keys that it has changed lately, for watches and incremental backups.
-/// This limits all change logs of a node with much memory, which then hold between a quarter and half a
+/// The limit on all change logs of a node with much memory, which then hold between a quarter and half a
 /// million changes.
 pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
 /// This much of the change logs stays even when data needs the memory, so that a full node still serves the
@@ -48,8 +46,8 @@ pub struct Config {
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// The length of the successor list in Chord, the overlay through which nodes find each other. At least
-    /// twice the replication factor.
+    /// The length of the successor list in Chord, through which a node can find a partition without the
+    /// member table. At least twice the replication factor.
     pub successors: usize,
     /// Whether the gateway caches partition leaders. If not, every operation has to find the leader itself.
     #[cfg(feature = "test-hooks")]
@@ -76,8 +74,7 @@ pub struct Config {
     pub clock_origin_ms: Option<u64>,
     /// The zone whose members should lead, while they are fit to.
     pub leader_zone: Option<Zone>,
-    /// If this is a *virtual* node, an additional one inside a process, the node with which that process has
-    /// started.
+    /// If this is a virtual node, the main node of its process.
     pub process: Option<NodeId>,
     /// A node gives replicas to emptier nodes above this share of its memory for data. It is well below the
     /// limit, because the data keeps growing during a move.
@@ -88,8 +85,7 @@ pub struct Config {
     /// A partition is *busy* if its collections get this many operations. The leaders of those are spread
     /// over the nodes.
     pub busy_operations_per_second: u64,
-    /// How long a partition keeps a placement override that it no longer needs. An override names other
-    /// members than the computed ones.
+    /// How long a partition keeps an override that it no longer needs.
     pub override_hold: Duration,
     /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
@@ -180,12 +176,12 @@ pub struct Config {
     /// The members that the previous process at this address knew. With `waits_for_seeds`, a starting node
     /// asks them first, and creates no ring while one of them may be running.
     pub former_members: Vec<NodeRef>,
-    /// How long it waits for those that are silent. `None` sets no limit.
+    /// How long the node waits for the former members that are silent. `None` sets no limit.
     pub former_members_timeout: Option<Duration>,
     /// Whether a ring that this node creates is closed to clients until a backup has been restored into it.
     pub awaits_restore: bool,
-    /// Whether such a closed ring is a *standby*, which applies another ring's backups until it is promoted.
-    /// Its error messages then ask for the promotion instead of a restore.
+    /// Whether such a closed ring is a standby. Its error messages then ask for the promotion instead of a
+    /// restore.
     pub is_standby: bool,
     /// Why the node is closed to clients from its start, until `Request::SetClosure` changes that.
     pub closure: Option<Closure>,
@@ -193,8 +189,7 @@ pub struct Config {
     pub yielded_to: Option<(RingId, NodeRef)>,
 
     // The disk, and the limits on messages and on work.
-    /// Checkpoints (snapshots of replicas inside the WAL) start when the WAL exceeds 1.5 times the live data
-    /// plus this.
+    /// Checkpoints start when the WAL exceeds 1.5 times the live data plus this.
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
     pub disk_stall_after: Duration,
@@ -235,8 +230,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The newest feature level that this node supports. A ring's level says which commands all its members
-    /// may use.
+    /// The newest feature level that this node supports.
     pub fn feature_level_max(&self) -> Level {
         self.peer_protocol_max.level_max()
     }
@@ -252,7 +246,8 @@ impl Config {
         self.operation_deadline * 3
     }
 
-    /// Whether an input with this much work is heavy. Light ones have slices of their own.
+    /// Whether an input with this much work is heavy. Light ones get separate slices, so that they do not
+    /// wait for heavy ones.
     pub(crate) fn is_heavy(&self, work_bytes: usize) -> bool {
         work_bytes >= self.slice_work_bytes / LIGHT_INPUTS_PER_SLICE
     }
@@ -313,8 +308,9 @@ impl Config {
 
     /// What the node `id` publishes for the placement of replicas: its zone, process and memory limit.
     pub(crate) fn profile(&self, id: NodeId, level: Level) -> Profile {
-        // All nodes change to the shared zone together. One by one, they would pile the replicas onto the
-        // last of the others.
+        // The feature level makes all nodes with hidden machines change to their shared zone together. If
+        // they changed one by one, the last node with a zone of its own would get a replica of every
+        // partition.
         let machine = if self.is_machine_hidden && level.has(Capability::HiddenMachines) {
             Zone::try_from(format!("{}unknown", Zone::MACHINE_PREFIX)).ok()
         } else {

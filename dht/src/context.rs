@@ -94,7 +94,7 @@ pub(crate) struct Context {
     pub(crate) restore_wait: RestoreWait,
     /// Why the server process has closed this node to clients, if it has.
     pub(crate) imposed_closure: Option<Closure>,
-    /// `Closure::Stopping` once the server process has set it. It is kept apart, because nothing ends it.
+    /// `Closure::Stopping` once the server process has set it. Unlike `imposed_closure`, it never ends.
     pub(crate) final_closure: Option<Closure>,
     /// The older ring to which this node's ring has yielded, if it has.
     pub(crate) yielded_to: Option<OlderRing>,
@@ -141,7 +141,8 @@ pub(crate) struct Context {
     pub(crate) filters: FilterCache,
     /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
     pub(crate) lock_waits: Vec<PartitionId>,
-    /// The checks of listed ranges, on their way from a coordinator to a sweep, or back.
+    /// The checks of the ranges that transactions have listed, on their way from a coordinator to a sweep, or
+    /// back.
     pub(crate) range_checks: VecDeque<check_step::CheckStep>,
     pub(crate) reserved_ranges: reserved_ranges::ReservedRanges,
     /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a
@@ -161,7 +162,8 @@ pub(crate) struct Context {
     /// Identifies the latest repair of any replica that this node has heard of. A repair changes a replica's
     /// values but not their versions.
     pub(crate) last_repair: Option<u64>,
-    /// Until this time, moves that restore no replica wait for the next attempt at a cut.
+    /// After a failed cut, the moves that restore no missing replica wait until this time, so that the next
+    /// cut can succeed.
     pub(crate) moves_wait_until: Time,
     /// The last result of [`Context::next_id`].
     last_id: u64,

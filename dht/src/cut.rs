@@ -1,4 +1,4 @@
-//! Consistent snapshots, in which a client reads many keys as they were at one instant. This file routes
+//! Clients' snapshots, in which a client reads many keys as they were at one instant. This file routes
 //! their requests and messages to the three roles that every node has:
 //!
 //! - `opening` forwards the requests of this node's clients to the coordinator, and replies to them.

@@ -21,8 +21,7 @@ use store::defragment::Heap;
 /// A state machine that consumes inputs and emits effects. [`DhtNode`] is the real one, and tests substitute
 /// others.
 ///
-/// Only the query [`Core::ring_level`] has a default. No input has one, so that a wrapper cannot drop it by
-/// omission.
+/// No input has a default, so that a wrapper cannot drop it by omission.
 pub trait Core {
     /// How many operations of clients may be in flight, and how long each may take.
     fn operation_limits(&self) -> (usize, Duration);
@@ -94,11 +93,12 @@ pub trait Core {
     /// When [`Core::handle_timeout`] is to be called next.
     fn next_timeout(&self) -> Option<Time>;
 
-    /// Whether the core accepts this message from a member of `ring`. A *ring* is a cluster.
+    /// Whether the core accepts this message from a member of `ring`. `None` stands for a node without a
+    /// ring.
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool;
 
-    /// The ring's *feature level*, which says what all members support, or `None` until the core has joined a
-    /// ring. The driver needs it to decide whether peers have to authenticate with a token.
+    /// The ring's feature level, or `None` until the core has joined a ring. The driver needs it to decide
+    /// whether peers have to authenticate with a token.
     fn ring_level(&self) -> Option<Level> {
         None
     }
@@ -155,8 +155,6 @@ impl Core for DhtNode {
     }
 
     fn needs_exact_timeout(&self) -> bool {
-        // `finds` are the queries that filter by value. `cuts` fix the state of all partitions for backups
-        // and snapshots.
         self.finds.ready_at(&self.ctx, &self.replicas) == Some(self.ctx.now)
             || self.cuts.next_timeout(&self.ctx, &self.replicas) == Some(self.ctx.now)
     }

@@ -12,8 +12,10 @@
 //! the ring's members. A replica is dirty if a vote waits for its unwritten state. It is lazy if only its
 //! decided index is unwritten, which is worth no sync of its own.
 //!
-//! A replica pins the WAL from its checkpoint on, and so does a snapshot that is being received. The batches
-//! before the oldest pin are *obsolete*, and can be deleted.
+//! A replica *pins* the WAL from its checkpoint on, and so does a snapshot that is being received. The
+//! batches before the oldest pin are *obsolete*, and can be deleted. A joined partition's entries can be
+//! replayed only from a checkpoint of their shared log, so the last base before that pin stays too. New bases
+//! are written from time to time, so that the old ones can go.
 //!
 //! Invariants:
 //! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be
@@ -35,9 +37,10 @@ use messages::{Effect, Event, Message, Reply};
 use paxos::LogUpdate;
 use store::Command;
 
-/// The shared logs are written again whenever the WAL has grown by `wal_slack_bytes` divided by this.
+/// A new base is written whenever the WAL has grown by `wal_slack_bytes` divided by this.
 const BASES_PER_SLACK: usize = 8;
-/// The WAL must also have grown by this many times the last base, which repeats all undecided entries.
+/// The WAL must also have grown by this many times the size of the last base, because a base repeats all
+/// undecided entries.
 const GROWTH_PER_BASE_MIN: usize = 4;
 /// The approximate size of a row in a shared log's table.
 const TABLE_ROW_BYTES: usize = 12;
@@ -163,12 +166,17 @@ impl WalWriter {
         self.issue(ctx)
     }
 
-    /// Writes the shared logs again if their last base is old or damaged. Returns the first batch in which a
-    /// replica's checkpoint depends on no damaged part of the WAL, or `None` if there is none yet.
+    /// Writes a new base if the last one is old or damaged. `has_changes` says that the batch is written
+    /// anyway.
+    ///
+    /// Returns the batch before which the replicas' checkpoints have to be written again because of damage. A
+    /// checkpoint is useless if its base is damaged, so that is the first intact base in this case. `None`
+    /// means that no base is intact yet, so that new checkpoints would not help.
     fn add_base(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_changes: bool) -> Option<u64> {
         let journal = ctx.journal.as_mut()?;
         let (Some(first), Some(last)) = (journal.bases.front().copied(), journal.bases.back().copied())
         else {
+            // No shared log has been written, so no checkpoint depends on a base.
             return Some(self.intact_from);
         };
         let grown_bytes = journal.head.position.saturating_sub(last.position);

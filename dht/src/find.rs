@@ -3,7 +3,8 @@
 //!
 //! There are three kinds of such work:
 //!
-//! - A scan of one partition or collection, which waits in `ctx.find_turns`.
+//! - A scan of one partition or collection, which waits in `ctx.find_turns`. This file calls it a *find*,
+//!   even without a filter.
 //! - This node's part of a sweep.
 //! - An index, which has to be built at each replica.
 //!
@@ -145,8 +146,8 @@ impl Finds {
     /// Gives each replica the definitions of its indexes, and notes in `building` which replicas have some to
     /// build.
     fn update_replicas(&mut self, ctx: &Context, replicas: &mut Replicas) {
-        // A collection is a named set of keys in one partition, its home, so its index exists only there. An
-        // index without a collection covers the other keys, which are spread over all partitions.
+        // A collection's index exists only in that collection's partition, its *home*. An index of plain keys
+        // has no home, and exists in all partitions.
         let homes: Vec<_> =
             self.definitions.iter().map(|d| d.collection.as_ref().map(|name| ctx.partition(name))).collect();
         self.building.clear();

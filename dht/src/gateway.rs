@@ -4,7 +4,8 @@
 //! appears in `completed`.
 //!
 //! In each partition, the gateway has one session for ordinary writes, and one for the commit decisions of
-//! transactions (`for_decisions`). A *hint* is the leader that a node names when it rejects an attempt.
+//! transactions (`for_decisions`). A *hint* is the leader that a node names when it rejects an attempt. In
+//! this file, a *slot* is a place in the table of pending operations.
 //!
 //! The gateway sends an operation to the leader of its partition, and retries until it has a definite result
 //! or the deadline passes. Each write has a sequence number in this node's client session in that partition,
@@ -355,6 +356,8 @@ impl Gateway {
             GatewayOp::Point(read) => PartitionOp::Point(read.clone()),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
+            // While the ring may have nodes of release 0.9, a scan travels in that release's form if it has
+            // one.
             GatewayOp::Find(scan) => match FindQuery::of(scan) {
                 Some(query) if !ctx.ring_has(Capability::Scan) => PartitionOp::Find(Box::new(query)),
                 Some(_) | None => PartitionOp::Scan(Options(()), scan.clone()),
@@ -486,8 +489,10 @@ impl Gateway {
             }
             // The entry was decided, but its session was not open, so it has changed nothing.
             AttemptResult::Applied(CommandResult::Closed) => self.on_session_closed(ctx, op_id, attempt),
-            // Only release 0.9 asks for this.
+            // Only a gateway of release 0.9 asks for this answer.
             AttemptResult::ReadIndex(_) => {}
+            // The leader has sent a checksum of a read's result, and the local replica is to supply the
+            // result.
             AttemptResult::Checksum(leader) => {
                 self.sessions.set_leader(partition, Some(from));
                 self.follower_reads.push_back((op_id, leader));
@@ -795,6 +800,7 @@ impl Gateway {
         if now < pending.wake_at {
             return;
         }
+        // An attempt that the leader has reported as queued is not silent, so it is only repeated.
         if pending.awaits_reply() && pending.queued_attempt != pending.attempt {
             // The attempt gets more time if the link has a long round trip, or has not sent it yet.
             if let Some(at) = pending.extended_timeout(ctx) {

@@ -1,14 +1,14 @@
-//! Carries out a `StandbyRequest`: `begin` turns it into operations on the partitions, and
+//! Carries out the requests by which a standby applies backups and is promoted, and by which a ring is
+//! demoted. `begin` turns a `StandbyRequest` into a *round* of operations on the partitions, and
 //! `StandbyPhase::end` turns their results into the reply or another round. All state is in the partitions'
 //! logs, so any node can coordinate any step.
 //!
-//! One attempt to apply a backup is a *stage*, which has a number. A partition refuses the steps of an
-//! earlier stage.
+//! A partition refuses the steps of an earlier stage. `StandbyStep::Stage` and `stage_changes` use the word
+//! as a verb: they store changes apart from the data.
 //!
 //! The caller decides on the order of the steps. To apply an incremental backup, it sends `Begin`, then the
-//! changes in several `StandbyStep::Stage` steps, which store them apart from the data, and then `Apply`. One
-//! `Apply` installs only a bounded number of the stored changes, so this module repeats it until no partition
-//! has any left.
+//! changes in several `Stage` steps, and then `Apply`. One `Apply` installs only a bounded number of the
+//! stored changes, so this module repeats it until no partition has any left.
 //!
 //! Source: `docs/design/standby.md`.
 
@@ -36,10 +36,11 @@ pub(super) enum StandbyPhase {
     Inspect,
     /// Reads pages of the standby's data, to compare it with a backup.
     Read,
-    /// Reads where the partition of the ring's own collection stands.
+    /// Reads the log index of the partition with the ring's own collection, for the recovery ID in that
+    /// index.
     RecoveryId,
     /// One step of a stage. `refused` are the partitions that have refused it in earlier rounds. `sliced` is
-    /// the step, if it may need several entries.
+    /// a copy of the step, if it may have to be repeated.
     Step { stage: u64, refused: Vec<PartitionId>, sliced: Option<StandbyStep> },
 }
 
@@ -73,6 +74,7 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
     Ok(Next::Run(Phase::Standby(phase), operations))
 }
 
+/// Sends all partitions the step that demotes the ring, or the one that opens it again.
 fn demotion_step(
     ctx: &Context,
     stage: u64,
@@ -168,7 +170,7 @@ impl StandbyPhase {
                     } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed))
                         && let Some(step) = &sliced
                     {
-                        // It has made some changes, and more are left.
+                        // `Committed` here means that the partition has made some changes, and has more left.
                         unfinished.push((id, operation(stage, step.clone())));
                     } else {
                         refused.push(id);

@@ -1,8 +1,8 @@
 //! Streams a backup to a client through this node: each of the client's requests reads a few pages from the
 //! partitions.
 //!
-//! The nodes that have the backup's pins, here called its holders, drop them unless they are kept alive. A
-//! stream's *sources* track which page of which partition comes next.
+//! In this file, a backup's *holders* are the nodes that have its pins. They drop the pins unless those are
+//! kept alive. A stream's *sources* track which page of which partition comes next.
 //!
 //! The parent module calls `open` once the cut is pinned. For each request it calls `read`, runs the page
 //! reads that this returns, and passes their results to `on_pages`, which builds the reply. A page is *late*
@@ -27,7 +27,7 @@ use store::{Key, TxId};
 
 /// The most pages that one request reads.
 const PAGES_PER_REQUEST: usize = 8;
-/// A backup ends at this many requests in a row with a page that has missed its deadline.
+/// A backup fails at this many requests in a row with a late page.
 const LATE_REQUESTS_MAX: u32 = 5;
 /// A backup is forgotten after this long without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -35,6 +35,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The partitions of a cut.
 pub(super) struct Pinned {
+    /// The pin of each partition, with the node that has it.
     pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
     /// The partitions that a partial backup leaves out, because they are unavailable or were to be skipped.
     pub(super) missing: PartitionSet,
@@ -48,7 +49,7 @@ struct Stream {
     /// How many pages the next request reads. It grows by one with each request, and drops at a large or a
     /// late page.
     pages: usize,
-    /// How many of the latest requests in a row had a page that missed its deadline.
+    /// How many of the latest requests in a row had a late page.
     late_requests: u32,
     /// Whether a request is in progress. A stream serves one at a time.
     is_reading: bool,
@@ -158,7 +159,7 @@ impl Streams {
         for (partition, result) in results {
             let answer = backup_answer(result);
             // Several pages can take longer than their deadline on a slow link, above all while replicas move
-            // over it.
+            // over it. While the holder is live, the next request reads the page again, and reads no other.
             if matches!(answer, Err(BackupError::Failed(Failure::Unavailable { .. } | Failure::Busy)))
                 && stream.sources.node(partition).is_some_and(|node| ctx.member(node.id).is_live())
                 // The count does not include this request yet.

@@ -13,17 +13,18 @@ use messages::history::HistoryRead;
 use paxos::Index;
 use ring::{NodeRef, RingId};
 
-/// A ring to which another has to yield.
+/// The older ring to which this node's ring has yielded, after the two have found each other.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OlderRing {
     pub(crate) ring: RingId,
-    /// The member that was in contact last.
+    /// The member of that ring that was last in contact with this node.
     pub(crate) member: NodeRef,
+    /// That ring's first version, which shows when it was created. It is 0 if this node does not know it.
     pub(crate) first_version: Index,
 }
 
 impl Context {
-    /// Why this node is closed to clients, if it is.
+    /// Why this node is closed to clients, if it is. Of several reasons, the first one below is reported.
     #[inline]
     pub(crate) fn closure(&self) -> Option<Closure> {
         self.yielded_to
@@ -66,6 +67,7 @@ fn failed(request: &Request, failure: Failure) -> Reply {
     Reply::Failed(failure)
 }
 
+/// Whether a request begins a backup other than a partial one (invariant 3).
 fn begins_ordinary_backup(request: &Request) -> bool {
     let Request::Backup(step) = request else { return false };
     matches!(
@@ -74,6 +76,8 @@ fn begins_ordinary_backup(request: &Request) -> bool {
     )
 }
 
+/// Whether a ring that awaits a restore serves this request: a step of the restore or of a standby, or
+/// administration.
 fn is_served_before_restore(ctx: &Context, request: &Request) -> bool {
     if let Request::Backup(step) = request {
         return matches!(

@@ -285,8 +285,9 @@ impl Context {
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])
     }
 
-    /// The place in `members` of the node with which they begin on the hash ring, unless they are all of it.
-    /// Each node is the first of one set of successors, so this spreads the leaders of the shared logs.
+    /// The position in `members` of the one whose predecessor on the hash ring is no member. `None` if all
+    /// holders are members. For example, on the hash ring A, B, C, D, that is C for the members A, C and D.
+    /// Each node is the first of one such group, so this spreads the leaders of the shared logs.
     fn first_on_ring(&self, members: &[NodeRef]) -> Option<usize> {
         let places = || {
             self.hash_ring().iter().map(|(_, node)| members.iter().position(|member| member.id == node.id))
@@ -295,8 +296,9 @@ impl Context {
         predecessors.zip(places()).find_map(|(before, place)| if before.is_none() { place } else { None })
     }
 
-    /// The member that probably leads a partition. A shared log has its own preferred leader, which only the
-    /// claims show.
+    /// The member that probably leads a partition. Among equally suited members, one that claims the
+    /// partition comes first, because a joined partition has the leader of its shared log instead of its
+    /// preferred one.
     pub(crate) fn presumed_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeRef> {
         let claims = |node: &NodeRef| {
             let leadership = self.member_info(node.id).and_then(|info| info.leadership.as_ref());

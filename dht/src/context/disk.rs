@@ -63,7 +63,7 @@ impl DiskState {
         self.is_full
     }
 
-    /// Returns whether that is a change.
+    /// Sets whether the disk is nearly full, and returns whether that is a change.
     pub(crate) fn set_full(&mut self, is_full: bool) -> bool {
         core::mem::replace(&mut self.is_full, is_full) != is_full
     }
@@ -76,7 +76,8 @@ impl DiskState {
         self.is_gone = true;
     }
 
-    /// Whether only the preallocated space is left, which elections and deletes need.
+    /// Whether the free space is used up. Only the WAL's preallocated segment is left, which elections and
+    /// deletes need.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.budget.is_exhausted()
     }

@@ -13,7 +13,8 @@ const COMPILE_WORK_BYTES: usize = 16;
 pub(crate) struct FilterCache(VecDeque<(Arc<FilterSource>, Arc<Filter>)>);
 
 impl FilterCache {
-    /// The compiled filter. `None` means a malformed one, which the gateway should have refused.
+    /// The compiled filter. If it was not cached, its work is subtracted from `work_left`. `None` means a
+    /// malformed filter, which the gateway should have refused.
     pub(crate) fn compile(
         &mut self,
         source: &Arc<FilterSource>,

@@ -8,17 +8,17 @@
 //!
 //! All replicas share the WAL. So that its old part can be deleted, each replica is written again from time
 //! to time. Such a snapshot is written as a stream of chunks. A checkpoint completes it with the state of the
-//! replica's Paxos log, after which the replica needs nothing from before the first chunk. Its pin keeps the
-//! WAL from being deleted from that position on.
+//! replica's Paxos log, after which the replica needs nothing from before the first chunk. In this file, that
+//! position is the replica's *pin*: the WAL is kept from there on.
 //!
 //! Invariants:
 //! 1. A promise or vote is released only when the batch with its replica's state at that time is synced.
 //! 2. A barrier holds back every effect until its batch is synced. It is for rare changes on which anything
 //!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
 //! 3. Each replica pins the WAL from the first chunk of its latest checkpoint.
-//! 4. The parts that follow a replica's checkpoint can be read only from an earlier checkpoint of their
-//!    shared log. So the WAL is also kept from the last base before each pin: a batch that has all shared
-//!    logs before any replica's checkpoint.
+//! 4. A joined partition's entries are in the records of its shared log, which can be replayed only from a
+//!    checkpoint of that log. So the WAL is also kept from the last base before each pin. A base has the
+//!    checkpoints of all shared logs before that of any replica.
 
 use core::time::Duration;
 use messages::Effect;
@@ -33,13 +33,13 @@ use store::{Command, Records, SnapshotChunk};
 /// The size of the chunks of a snapshot that is written at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// What an entry means for the times of TTLs.
+/// What an entry does to the times of TTLs, which a replay needs in order to continue them.
 #[inline]
 pub(crate) fn ttl_event(entry: &Entry<Command>) -> Option<TtlEvent> {
     entry.command().and_then(TtlEvent::of)
 }
 
-/// Whether an entry, or one of its parts, means anything for the times of TTLs.
+/// Whether an entry, or one of its parts, has such an effect.
 #[inline]
 pub(crate) fn concerns_ttls(entry: &Entry<Command>) -> bool {
     entry.commands().any(|command| TtlEvent::of(command).is_some())
@@ -200,7 +200,8 @@ impl Journal {
         !self.records.iter().any(|record| matches!(record, WalRecord::Checkpoint { .. }))
     }
 
-    /// Notes that checkpoints of all shared logs follow. Before the first, no partition has joined one.
+    /// Makes this batch a base if it can be one, before the caller writes the checkpoints of all shared logs.
+    /// The first such batch always counts, because no replica's checkpoint can depend on a shared log yet.
     pub(crate) fn begin_shared_checkpoints(&mut self) {
         if self.bases.back().is_none_or(|last| last.batch < self.head.batch && self.can_be_base()) {
             self.bases.push_back(self.head);
@@ -228,7 +229,8 @@ impl Journal {
         self.bases.front().map_or(pinned, |base| base.batch.min(pinned))
     }
 
-    /// Has the time stored with the record that follows, if that concerns TTLs.
+    /// Adds a record with the time of the record that follows, if that one concerns TTLs.
+    /// `WriteBatch::set_time` fills in the time when the batch is issued.
     pub(crate) fn write_times(&mut self, update: &LogUpdate<Command>, ages: Option<TtlAges>) {
         if ages.is_some() || update.entries.iter().any(|(_, entry)| concerns_ttls(entry)) {
             let times = RecordTimes { unix_ms: 0, ages: ages.unwrap_or_default() };

@@ -68,15 +68,15 @@ pub(crate) struct MemoryState {
     pub(crate) external: ExternalMemory,
     /// See [`MemoryUsage::transaction_bytes`].
     pub(crate) transaction_bytes: usize,
-    /// Like [`ExternalMemory::history_bytes_max`], for a transaction that was refused. It holds for the next
-    /// pass that frees history.
+    /// Like [`ExternalMemory::history_bytes_max`], but set when a transaction was refused for lack of memory.
+    /// It applies only to the next pass that frees history.
     pub(crate) history_bytes_max: Option<usize>,
     /// Whether the writes that add data have to wait, because the process is larger than its limit.
     pub(crate) is_growth_paused: bool,
     /// Whether any node has asked this one for changed keys, for a watch, an incremental backup or a
     /// transaction that lists.
     pub(crate) is_watched: bool,
-    /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
+    /// Pairs of a second of the node's clock and the writes refused in it, for the last [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,
 }
 

@@ -2,10 +2,10 @@
 //! only that state, and the wire protocol that each peer speaks. `membership::greetings` sends and handles
 //! the messages.
 //!
-//! A node's revision counts the changes of the state that its greetings carry, and the node greets a member
-//! until the member has acknowledged the latest one. Each member remembers the latest boot mark of the
-//! others. A durable node thereby detects that the directory is an old copy: a member remembers a mark that
-//! the directory does not have.
+//! In this file, a node's *revision* counts the changes of the state that its greetings carry. The node
+//! greets a member until the member has acknowledged the latest revision. Each member also remembers the
+//! latest boot mark of the others. A durable node thereby detects that its data directory is an old copy: a
+//! member remembers a mark that the directory does not have.
 
 use messages::compat::{Level, Protocol};
 use messages::greeting::{BootMark, Willingness};
@@ -92,7 +92,7 @@ pub(crate) struct Peers {
     pub(crate) to_greet: Vec<NodeRef>,
 
     // The state that this node's greetings carry, together with `retired`.
-    /// The ring's *feature level*: the version of the command set that all its nodes may use.
+    /// The ring's feature level.
     pub(crate) feature_level: Level,
     /// Whether this node's process is about to exit.
     pub(crate) is_stopping: bool,

@@ -24,8 +24,7 @@ pub(crate) struct PlacementView {
     /// their numbers of replicas.
     disagreement: Option<RangeInclusive<usize>>,
     overrides: Overrides,
-    /// Results of lookups in Chord, the overlay network that finds a partition's nodes without the member
-    /// table.
+    /// Results of lookups in Chord, which finds a partition's nodes without the member table.
     lookup_cache: LookupCache,
     /// When `recheck_placement` was last called. The rebalancer waits for a delay from then.
     changed_at: Time,
@@ -75,7 +74,7 @@ impl PlacementView {
         self.version
     }
 
-    /// Whether this node has ever known a *durable* member, one with a data directory, itself included.
+    /// Whether this node has ever known a durable member, itself included.
     pub(crate) fn has_durable(&self) -> bool {
         self.has_durable
     }
@@ -117,6 +116,7 @@ impl Context {
     /// A partition's target members, according to the member table and any override. Their order determines
     /// the preferred leader.
     pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
+        // A shared log is not placed. It consists of the members that its partitions have.
         if partition.is_shared_log() {
             return Vec::new();
         }

@@ -72,8 +72,7 @@ impl Context {
                 reboots.rename(former, new, self.now);
             }
         }
-        // A member counts as back only after it has exchanged a greeting, the nodes' handshake, with this
-        // node.
+        // A member counts as back only after it has exchanged a greeting with this node.
         let is_in_contact = |id: NodeId| self.member(id).is_running() && !self.is_ungreeted(id);
         reboots.renamed.retain(|former, (_, since)| {
             let mut left_behind =

@@ -1,8 +1,10 @@
 //! The ranges of plain keys that retried transactions have reserved at this node.
 //!
-//! Such a range has keys in every partition, so one entry serves all that this node leads. Only transactions
-//! whose turns have begun are here. They have queued for those turns in one partition
-//! (`txn::coordinator::ranges`). Like any reservation, this is a hint that only delays younger writes.
+//! A transaction that lists a range conflicts with every write into it, so its next run reserves the range.
+//! Such a range has keys in every partition, so one reservation here serves all partitions that this node
+//! leads. Only transactions whose turns have begun are here. They have queued for those turns in one
+//! partition (`txn::coordinator::ranges`). Like any reservation, this is a hint that only delays younger
+//! writes.
 
 use crate::config::Config;
 use core::time::Duration;
@@ -17,9 +19,12 @@ const RESERVED_RANGES_MAX: usize = 256;
 #[derive(Debug)]
 struct ReservedRange {
     span: KeyRange,
+    /// The start of its transaction on the logical clock (`TxClock`). It is the transaction's age, and also
+    /// identifies it.
     started_us: u64,
+    /// When the transaction's turn ends.
     until: Time,
-    /// Whether its turn lasts longer than `lock_age_max`.
+    /// Whether that turn lasts longer than `lock_age_max`.
     is_long: bool,
 }
 
@@ -54,8 +59,8 @@ impl ReservedRanges {
         }
     }
 
-    /// The start of the youngest transaction before `before_us` that has reserved the key, with any turn or
-    /// with a long one.
+    /// The start of the youngest transaction that has reserved the key and has started before `before_us`.
+    /// With `needs_long_turn`, only the long turns count.
     #[inline]
     pub(crate) fn last_before(&self, key: &Key, before_us: u64, needs_long_turn: bool) -> Option<u64> {
         let is_in_the_way = |range: &&ReservedRange| {

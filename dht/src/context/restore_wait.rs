@@ -1,10 +1,11 @@
 //! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`, or backups
-//! in `--backup-to`).
+//! in `--backup-to`), and closes a ring that is *demoted* so that its standby can take over.
 //!
 //! The node that creates the ring marks the ring's id. So every member knows from its first moment, and
 //! nothing has to be written. Each node keeps a `RestoreWait`, and updates it from the partitions that it
 //! sees. While that is `Closed`, `closure` filters its requests. A restore closes all partitions, loads them,
-//! and opens them again. A standby stays closed until it is promoted.
+//! and opens them again. A standby stays closed until it is promoted. Each partition reports the number of
+//! the stage that has last closed or opened it, or 0 if there was none, and that number orders the reports.
 //!
 //! Invariants:
 //! 1. A waiting ring has no data before a restore begins, so its nodes can still switch to another ring that
@@ -41,6 +42,7 @@ enum State {
     Open,
     /// The ring awaits a restore, or is a standby.
     Closed,
+    /// The ring was open, and has been demoted.
     Demoted,
 }
 
@@ -48,10 +50,10 @@ enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RestoreWait {
     state: State,
-    /// The last stage at which a partition was seen open. `None` in a marked ring, until this node has seen
-    /// one.
+    /// The last stage at which a partition was seen open. It starts at 0, except in a marked ring, where it
+    /// is `None` so that a restore at stage 0 still counts (invariant 2).
     opened: Option<u64>,
-    /// The last stage at which one was seen closed.
+    /// The last stage at which a partition was seen closed.
     closed: u64,
 }
 
@@ -82,12 +84,14 @@ impl RestoreWait {
     #[inline]
     pub(crate) fn observe(&mut self, restore: RestoreState, is_in_use: impl FnOnce() -> bool) {
         let stage = restore.stage();
+        // Invariant 3. `None` is less than any `Some`.
         if Some(stage) <= self.opened {
             return;
         }
         match restore {
             RestoreState::Loading(_) | RestoreState::Standby(_) => self.close(State::Closed, stage),
             RestoreState::Demoted { .. } => self.close(State::Demoted, stage),
+            // This partition has not seen the demotion yet.
             RestoreState::None | RestoreState::Finished(_) if self.is_demoted() && stage < self.closed => {}
             // An empty partition that no restore has touched shows nothing. One that is in use shows that the
             // ring is open.

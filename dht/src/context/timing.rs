@@ -20,9 +20,9 @@ pub(crate) enum Timing {
     AdminReply,
     /// The same for a step of an upgrade or of a forced recovery.
     AdminRound,
-    /// A reply that needs a round trip to a leader and one to a quorum. The third is for a lost packet.
+    /// A reply that needs a round trip to a leader and one to a quorum. A third allows for a lost packet.
     Reply,
-    /// The same three round trips for one try of a client's operation that is forwarded to this node.
+    /// The three round trips of `Reply`, without a base, for one attempt that is sent to the given node.
     Attempt(NodeId),
     /// The first few followers' confirmations that this node still leads many partitions, before more are
     /// asked.
@@ -38,13 +38,12 @@ pub(crate) enum Timing {
     BrokenLink,
     /// The silence of a member, before an operator may remove it.
     Death(NodeId),
-    /// The least pause between two greetings, in which nodes exchange their versions and state, if other
-    /// traffic causes them.
+    /// The least pause between two greetings to a node, if other traffic causes them.
     Greeting(NodeId),
     /// The next chunk of a snapshot, or its ack.
     SnapshotChunk(NodeId),
-    /// The answer to a joining node's lookup in Chord, the routing overlay. Without one, it starts its own
-    /// overlay, which merges later.
+    /// The answer to a joining node's lookup in Chord. Without one, the node starts a Chord ring of its own,
+    /// which merges with the other later.
     ChordJoin,
     /// The time that each node gets to found a lost ring again, before the next one in the order of their ids
     /// may.

@@ -16,7 +16,7 @@ const ORIGIN_US: u64 = 1 << 24;
 
 #[derive(Debug, Default)]
 pub(crate) struct TxClock {
-    /// How far it is ahead of the node's own clock, once it has observed another.
+    /// How far it is ahead of the node's own clock. `ORIGIN_US` applies instead while that is more.
     offset_us: u64,
     last_us: u64,
 }

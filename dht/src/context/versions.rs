@@ -1,9 +1,14 @@
-//! Tells from the wall clock at which version a partition continues, when its earlier versions are unknown.
+//! Reads the wall clock for versions, and tells at which version a log continues after an operator has
+//! repaired a member's data directory (`kvnode data recover`).
 //!
 //! A key's version is the index of the log entry that wrote it, plus an offset of its partition. Clients keep
 //! versions, and use them as fencing tokens, so none may be issued twice. But a new ring does not know the
-//! versions of its predecessor, and a recovered log may have lost its last entries. Such a partition
-//! continues at the version of the current time, which rises faster than any partition writes.
+//! versions of its predecessor, and a repaired log may have lost its last entries.
+//!
+//! Such a partition continues at the version that stands for a time. `VersionScale` converts a time at a
+//! fixed rate, which is higher than a partition's average rate of writes. For a new ring, the result is 2^40
+//! plus 65,536 for each second since 2025. So a partition that began a minute ago and has written 10,000
+//! entries is still about 3.9 million versions behind the clock, and jumping to the clock repeats no version.
 //!
 //! Source: `docs/design/cuts.md`, "Versions".
 
@@ -26,19 +31,19 @@ impl Context {
         Some(origin_ms.saturating_add(time.0 / 1000))
     }
 
-    /// The lowest version at which a new leader may continue a log with these members and this last
-    /// `version`. `None` unless an operator has repaired the data directory of one of them with
-    /// `kvnode data recover`.
+    /// The lowest version at which a new leader may continue a log whose members are `nodes`. `None` if no
+    /// member's directory was repaired, or without a wall clock. `version` is the log's last one, and only
+    /// selects the scale: data from release 0.9 keeps that release's higher rate.
     ///
     /// The repair may have dropped the end of the log. Those entries were written before the repaired
-    /// member's present *boot* (start of its process), so their versions are below the clock's version of any
-    /// time since that boot.
+    /// member's present boot, so their versions are below the one that stands for any time since that boot.
     pub(crate) fn version_after_repair(&self, nodes: &[NodeRef], version: Index) -> Option<Index> {
-        // The high bits of a member's gossiped incarnation count its boots. A repair adds `RECOVERY_BOOTS` (a
-        // thousand) to that count, so a count this high is taken as the sign of a repair.
+        // A member's *incarnation* is the counter that orders the gossip about it, and has the number of its
+        // boot in the high bits. A repair adds `RECOVERY_BOOTS` to that number, so a number this high is
+        // taken as the sign of a repair.
         let is_repaired = |member: &&MemberInfo| member.incarnation >> BOOT_SHIFT >= RECOVERY_BOOTS;
         // A time by which the member had booted. For another node, that is when it first answered this node's
-        // greeting.
+        // greeting, or the present if it has not.
         let booted_by = |member: &MemberInfo| match member.node.id {
             id if id == self.me.id => self.started_at,
             id => self.peers.verified_at(id).unwrap_or(self.now),

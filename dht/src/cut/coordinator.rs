@@ -9,9 +9,10 @@
 //! After a hold, a node *pauses*: it refuses cuts for `PAUSE_FACTOR` times as long, so that writes do not
 //! starve.
 //!
-//! A cut can fall into a transaction, whose new values are then still in its locks. They belong to the cut
-//! only if its commit decision does, which may be in another partition. So the nodes report their locks and
-//! decisions in the first phase, and learn in the second which of those transactions have committed.
+//! A cut can fall into a transaction's commit, whose new values are then still in its key locks. They belong
+//! to the cut only if its commit decision does, which may be in another partition. So the nodes report their
+//! key locks and decisions in the first phase, and learn in the second which of those transactions have
+//! committed.
 //!
 //! Invariants:
 //! 1. A snapshot or a chain link gets only a cut whose second phase began after its request had arrived.

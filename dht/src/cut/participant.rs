@@ -19,6 +19,9 @@
 //! commit decisions, and the coordinator's confirmation says which of those locks belong to committed
 //! transactions.
 //!
+//! A *move* of a replica to another node changes its partition's log even during a hold, and so fails the
+//! cut. After a failed cut, the moves that restore no missing replica therefore wait (`postpone_moves`).
+//!
 //! Invariants:
 //! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and
 //!    this node has proved that it led then. The first phase therefore needs no leadership check.
@@ -53,8 +56,8 @@ use store::chain::PartitionProgress;
 /// long, if the obstacle has no known end.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// For this long, each further failed cut extends the wait of the moves. The transfers in progress have to
-/// end first.
+/// Further failed cuts extend the wait of the moves only during this time from its start. It allows for the
+/// transfers that were in progress, which can still fail cuts.
 const MOVES_WAIT_RENEWED_MAX: Duration = Duration::from_secs(20);
 
 /// What a cut is taken for.
@@ -159,7 +162,8 @@ pub(super) struct CutParticipant {
     open: Vec<OpenCut>,
     /// No hold begins before this time (invariant 2).
     paused_until: Time,
-    /// The last cut for which this node was asked to hold back writes, and the limit on that hold.
+    /// The last cut for which this node was asked to hold back writes, and the limit on that hold. If that
+    /// cut is aborted, moves are postponed.
     last_hold: Option<(u64, Duration)>,
     /// When the last wait of the moves began, and the time before which no other begins (invariant 5).
     moves_waiting_since: Time,
@@ -238,6 +242,8 @@ impl CutParticipant {
         let until = ctx.now + hold;
         for partition in &mut led {
             let Some(p) = replicas.get_mut(partition.id) else { continue };
+            // A partition cannot be pinned while a transaction that has listed a range is undecided, so those
+            // are aborted. The pin then waits for the entries of the aborts too.
             p.abort_listings(ctx);
             p.begin_hold(hold_id(cut), until);
             if matches!(purpose, CutPurpose::ChainLink { postpones_moves: true }) {
@@ -454,11 +460,14 @@ impl CutParticipant {
         }
     }
 
+    /// After a failed cut, makes the moves that restore no missing replica wait until the next cut has ended.
+    ///
     /// A change of a partition's leader or members fails a cut, and so can a link that transfers have filled.
-    /// A new placement causes both without a break, so after a failed cut the moves that can wait do so until
-    /// the next one has ended.
+    /// A new placement causes both continuously.
     fn postpone_moves(&mut self, ctx: &mut Context, hold: Duration) {
         let is_waiting = ctx.now < ctx.moves_wait_until;
+        // A wait either begins, or is extended. Nothing happens in the time that belongs to the moves after a
+        // wait, or once the wait has lasted too long.
         if !is_waiting && self.moves_run_until <= ctx.now {
             self.moves_waiting_since = ctx.now;
         } else if !is_waiting || ctx.now.since(self.moves_waiting_since) >= MOVES_WAIT_RENEWED_MAX {
@@ -469,6 +478,7 @@ impl CutParticipant {
             hold * (PAUSE_FACTOR + 2) + ctx.timeout(Timing::AdminRound) + 2 * ctx.timeout(Timing::Reply);
         let until = ctx.moves_wait_until.max(ctx.now + wait);
         ctx.moves_wait_until = until;
+        // Invariant 5: the moves then run for as long as they have waited.
         self.moves_run_until = until + until.since(self.moves_waiting_since);
     }
 

@@ -15,10 +15,13 @@
 //! applies them one partition at a time. In the order of the WAL they alternate between all partitions, and
 //! most of their time would go to cache misses.
 //!
-//! The records of a shared log are passed on to its partitions as they are read. A partition skips the parts
-//! that its checkpoint has, so the checkpoints can be of any age. An offline command may find records that it
-//! cannot link to a checkpoint of their shared log. If this node is the only member, the partitions still
-//! take their parts, so a gap ends only those that had a part in it.
+//! The entries of a joined partition are only in the records of its shared log, and are passed on to it as
+//! they are read. A partition skips the parts that its checkpoint has, so the checkpoints can be of any age.
+//!
+//! An offline command can skip damaged batches (`skip_damage`), which leaves *gaps* in the logs. A replica's
+//! replay ends at a gap in its log. A shared log's entries are *unlinked* if a gap separates them from its
+//! last checkpoint. If this node is the log's only member, its partitions still take their parts from those
+//! entries, so the gap ends only the partitions that had a part in it.
 //!
 //! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot.
 //! The replay limits their size.
@@ -44,7 +47,8 @@ const DEFERRED_BYTES_MAX: usize = 16 << 20;
 /// The size of the retained logs is checked whenever this much of the WAL has been read.
 const MEASURE_INTERVAL_BYTES: u64 = 1 << 20;
 
-/// A wall clock before 2025 was not set. TTLs must not end because it is right at the next start.
+/// The start of 2025. A record with an earlier time was written while the wall clock was not set. That time
+/// is ignored, or all TTLs would seem to have expired once the clock is right.
 const SET_CLOCK_MS_MIN: u64 = 1_735_689_600_000;
 
 /// Why a node cannot start from its WAL.
@@ -154,7 +158,7 @@ pub struct Replay {
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
     /// The shared logs, each with whether it has a gap.
     pub(crate) shared: BTreeMap<PartitionId, (Partition, bool)>,
-    /// The batches from which a replay of the shared logs can begin.
+    /// The bases that were read, from each of which a replay of the shared logs can begin.
     pub(crate) bases: VecDeque<WalPosition>,
     /// A partition can have one open stream of each kind: of its own replica, and of one that another node
     /// was sending.
@@ -167,8 +171,7 @@ pub struct Replay {
     has_gaps: bool,
     /// The number of the last batch that was not read, because it is damaged or obsolete.
     last_missing: u64,
-    /// The undecided entries of shared logs that cannot be replayed because of a gap, each with its log and
-    /// index.
+    /// The unlinked entries that are not yet known to be decided, each with its shared log and index.
     unlinked: Vec<(PartitionId, Index, Arc<Entry<Command>>)>,
     /// The size of the puts that were deferred since all of them were last applied.
     deferred_bytes: usize,
@@ -203,6 +206,7 @@ impl Replay {
         if batch.number > self.last.batch + 1 {
             self.last_missing = batch.number - 1;
         }
+        // A `Times` record applies only to the record that follows it.
         let mut next_times = None;
         let mut can_be_base = true;
         for record in batch.records {
@@ -214,6 +218,7 @@ impl Replay {
                     self.apply_shared_update(partition, update, times.as_deref())?
                 }
                 WalRecord::SharedCheckpoint { log, snapshot, table, update } => {
+                    // The same rule as in `Journal::begin_shared_checkpoints`.
                     if self.bases.back().is_none_or(|last| last.batch < start.batch && can_be_base) {
                         self.bases.push_back(start);
                     }
@@ -261,6 +266,7 @@ impl Replay {
     /// node had already dropped.
     fn limit_logs(&mut self) {
         let bytes_max = self.log_bytes_max();
+        // The shared logs divide half of the limit, and the partitions' logs get what is left.
         let shared_bytes_max = bytes_max / 2 / self.shared.len().max(1);
         for (shared, _) in
             self.shared.values_mut().filter(|(shared, _)| shared.log_bytes() > shared_bytes_max)
@@ -362,8 +368,9 @@ impl Replay {
         }
         let continues_log = replica.partition.log.replay(update);
         replica.ends_at_gap = !continues_log;
-        // The WAL may begin with a checkpoint that is obsolete, and lack the base for the parts after it.
-        // `check_complete` tells.
+        // A gap in a joined partition's log is no error yet. The WAL may begin with an obsolete checkpoint
+        // whose base is already deleted, and a later checkpoint then replaces it. `check_complete` makes sure
+        // of that.
         if replica.ends_at_gap && !self.has_gaps && replica.partition.log.shared_log().is_none() {
             return Err(RestoreError::Inconsistent);
         }
@@ -378,7 +385,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Replaces a shared log, unless the checkpoint only repeats it. Its retained entries then stay.
+    /// Replaces a shared log, unless the checkpoint only repeats what was replayed. The log then keeps its
+    /// retained entries.
     fn apply_shared_checkpoint(&mut self, id: PartitionId, snapshot: LogSnapshot, table: SharedTable) {
         self.decide_unlinked(id, snapshot.index);
         if self
@@ -390,14 +398,15 @@ impl Replay {
         }
     }
 
-    /// Continues a shared log, and passes its decided parts to their partitions. A release is in the
-    /// partition's own records.
+    /// Continues a shared log, and passes its decided parts to their partitions. The release of a partition
+    /// needs no handling here, because it is in that partition's own records.
     fn apply_shared_update(
         &mut self,
         id: PartitionId,
         update: LogUpdate<Command>,
         times: Option<&RecordTimes>,
     ) -> Result<(), RestoreError> {
+        // This update shows a gap. The undecided entries before it can no longer be decided through the log.
         if let Some((shared, has_gap)) = self.shared.get_mut(&id)
             && self.has_gaps
             && !*has_gap
@@ -407,6 +416,7 @@ impl Replay {
             self.unlinked.extend(undecided_entries(shared));
         }
         let Some((shared, has_gap)) = self.shared.get_mut(&id).filter(|(_, has_gap)| !has_gap) else {
+            // The log has a gap, or no checkpoint so far. In an intact WAL, such a record is obsolete.
             if self.has_gaps {
                 let entries = (update.after.saturating_add(1)..=Index::MAX).zip(update.entries);
                 self.unlinked.extend(entries.map(|(index, (_, entry))| (id, index, entry)));
@@ -504,11 +514,14 @@ impl Replay {
             self.decide_own_entries();
         }
         self.apply_deferred();
+        // Missing batches matter only if the WAL still needed them.
         let has_lost_batches = self.last_missing >= self.retain_from.max(1);
         let is_out_of_step =
             |replica: &Partition| match self.shared.get(&log_id(&replica.log.members().nodes)) {
-                // In an intact WAL, such a replica was only catching up.
+                // If no needed batch is missing, a replica that differs from its shared log was only catching
+                // up.
                 Some((shared, false)) => has_lost_batches && !replica.is_in_step_with(shared),
+                // The shared log has a gap or is lost, so a joined partition may lack parts.
                 Some((_, true)) | None => replica.log.shared_log().is_some(),
             };
         let is_truncated = |replica: &ReplayedReplica| {
@@ -586,9 +599,9 @@ impl Replay {
         batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
     }
 
-    /// Returns the partitions whose only member is this node to their own logs, and drops their shared log.
-    /// One that is out of step would otherwise wait for a release at an index that it never reaches. With
-    /// other members, that needs a salvage.
+    /// Returns the partitions whose only member is this node to their own logs, and drops their shared log. A
+    /// partition that is out of step would otherwise wait for a release at an index that it never reaches. If
+    /// it has other members, it needs a salvage instead.
     fn release_own_partitions(&mut self) {
         self.decide_own_entries();
         let me = self.node.as_ref().map(|node| node.id);

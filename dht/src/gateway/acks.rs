@@ -26,7 +26,7 @@ use store::{Action, Change, Condition, SessionSeq};
 
 /// While a session's cached results are smaller than this in total, no empty commit is sent for them.
 const LARGE_BYTES: usize = 4 << 10;
-/// Small results are not tracked while a session has fewer unacknowledged ones than this.
+/// Small results are not tracked while a session has at most this many unacknowledged writes.
 const UNTRACKED_MAX: u64 = 16;
 /// How long an empty commit waits, so that a further write can make it needless, or it can cover several
 /// results.

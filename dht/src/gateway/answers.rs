@@ -11,8 +11,8 @@ use messages::message::AttemptResult;
 use ring::{PartitionId, Time};
 use store::CommandResult;
 
-/// An answer counts for this fraction of the interval between pings. The transactions that begin so soon
-/// after the loss of a quorum keep their locks for the whole outage, like those that were under way.
+/// An answer counts for `ping_interval` divided by this. The time is short, because a transaction that begins
+/// within it after the loss of a quorum keeps its locks for the whole outage.
 const RECENT_DIVISOR: u32 = 5;
 
 /// Until when the last answer of each partition counts, by the partition's index.

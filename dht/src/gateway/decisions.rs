@@ -1,8 +1,8 @@
 //! Allocates the ids of the transactions that this node coordinates, and lets partitions forget their
 //! outcomes afterwards.
 //!
-//! In a two-phase commit, one partition records the decision. The other partitions in which it has locks may
-//! have to ask for that record, so it must stay until all locks are gone.
+//! In a two-phase commit, one partition records the decision. The other partitions in which the transaction
+//! has key locks may have to ask for that record, so it must stay until all those locks are gone.
 //!
 //! Decisions reuse the mechanism that deduplicates writes. A partition keeps each result until a later write
 //! of the client session acknowledges its number. A transaction's id is such a number, in a session that is

@@ -1,5 +1,6 @@
-//! Completes a follower read whose leader has sent a checksum in place of the result
-//! (`partition::checksums`).
+//! Completes a *follower read*, in which the leader sends only a checksum of the result, and the gateway
+//! takes the result itself from its own replica (`partition::checksums`). That saves the transfer of a large
+//! result.
 //!
 //! If the local replica lacks that result, because it lags or is damaged, the read is sent to the leader as
 //! an ordinary one.
@@ -34,8 +35,8 @@ impl Gateway {
             Some(result) => self.complete(ctx, op_id, OperationResult::Answered(result)),
             None => {
                 pending.operation = ordinary_read;
-                // The leader has answered. An attempt that seemed unanswered would turn a later overload into
-                // a lack of quorum.
+                // The leader has answered. If an attempt still counted as unanswered, a timeout due to
+                // overload would be reported as a lack of quorum.
                 pending.unanswered.clear();
                 self.send_attempt(ctx, op_id);
             }

@@ -27,7 +27,7 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
             Op::Update(update) => {
                 // The limit travels in the entry, because replicas with different settings must agree.
                 update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
-                // An update always keeps its key's lease, so only an addition has a newer form.
+                // `into_safe_update` also concerns TTLs, but an update keeps its key's lease anyway.
                 if matches!(update.change, Change::AddOnNumber { .. }) {
                     update.change = update.change.clone().into_safe_update();
                 }
@@ -44,6 +44,7 @@ pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionI
     let bounds = [Some(scan.span.from.clone()), scan.span.end()].into_iter().flatten();
     let ranks =
         scan.order.iter().flat_map(|order| [Some(order.ranks.from.clone()), order.ranks.end()]).flatten();
+    // A rank is a term followed by a key, so it may exceed the limit on keys by the longest term.
     let bounds =
         bounds.chain(ranks.map(|rank| Key::new(rank.as_bytes().get(TERM_BYTES_MAX..).unwrap_or_default())));
     let mut failures = (names.iter().chain(scan.collection()).map(|name| check(&ctx.config, name, None)))
@@ -59,6 +60,7 @@ pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionI
     if scan.role.is_some() && !ctx.ring_has(Capability::ListingTransactions) {
         return Err(Failure::UpgradeNotFinished);
     }
+    // Until the upgrade is finished, the scan must have a form that release 0.9 understands.
     let is_understood = ctx.ring_has(Capability::Scan)
         || (has_previous_form(scan)
             && if partition.is_some() { FindQuery::of(scan).is_some() } else { can_sweep(scan) });

@@ -31,16 +31,18 @@ pub(crate) enum Waiter {
     /// A client's request for the point of this partition, with its transaction's start time if it also
     /// reserves keys.
     Point(messages::api::RequestId, PartitionId, Option<u64>),
-    /// A transaction coordinator on this node: the id of its *job* (one attempt at a request), and the
-    /// operation's index in it.
+    /// A transaction coordinator on this node: the id of its *job* (its work on one request), and the
+    /// operation's index in that job.
     Coordinator(u64, usize),
     /// The job with this id, which asks whether another copy of its commit's request was applied.
     Inquiry(u64),
     /// This gateway, to open a client session.
     Session(SessionKey),
-    /// Transaction recovery, for a lock in a partition that this node leads, and the time at which it asked.
+    /// Transaction recovery, which resolves a key lock that has stayed too long in a partition that this node
+    /// leads. The fields are that partition, the lock's transaction, and the time at which it asked.
     TxRecovery(PartitionId, TxId, Time),
-    /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
+    /// Transaction recovery, which releases the key locks of a committed transaction in this partition,
+    /// because the coordinator is gone.
     Orphan(TxId, PartitionId),
     /// This node, which has asked this partition to discard old revisions or events, because they take too
     /// much memory.
@@ -54,8 +56,7 @@ pub(crate) enum Waiter {
     /// The read with this id, which would accept a stale answer from one replica, but has also asked the
     /// leader.
     StaleRead(u64),
-    /// A request that reads or changes the *layout*: the number of copies of each partition, and the rule
-    /// that places them.
+    /// A request that reads or changes the ring's layout.
     Layout(messages::api::RequestId),
 }
 
@@ -64,8 +65,7 @@ pub(crate) enum Waiter {
 pub(crate) enum GatewayOp {
     /// Read a plain key.
     Read(Key),
-    /// Like `Read`, with a read point: the place in the partition's log at which the key was read. It may
-    /// wait for the decision about a write intent.
+    /// Like `Read`, but it also returns the read point, and may wait for the decision about a write intent.
     TxRead {
         key: Key,
         /// Whether to wait for the decision about a write intent, instead of returning the old value while it
@@ -86,7 +86,7 @@ pub(crate) enum GatewayOp {
     Query(Key, Query),
     /// Query plain keys at their leader.
     Keys(Box<KeyQuery>),
-    /// Query for the keys whose JSON documents match a filter.
+    /// Scan one partition or collection, with or without a filter.
     Find(Box<Scan>),
     /// Read the partition's history of changes, or discard its oldest events.
     History(Box<HistoryOp>),
@@ -101,7 +101,7 @@ pub(crate) enum GatewayOp {
         commits: bool,
         /// Whether the leader may delay it, to replicate it together with its next entry.
         is_deferrable: bool,
-        /// The places of a committed transaction, if it has them.
+        /// For a committed transaction, its place in each participant, if those are recorded for watches.
         places: Option<Places>,
     },
     OpenSession(Opening),

@@ -65,7 +65,7 @@ pub(super) struct PendingOperation {
     /// The last attempt that a leader has reported as queued behind other transactions that want the same
     /// keys, or 0.
     pub(super) queued_attempt: u32,
-    /// How long the client lets such a read wait.
+    /// How long the client lets a read wait in that queue (see `queued`).
     pub(super) queue_wait_ms: u32,
     /// How often a node has named another as the leader.
     pub(super) redirects: usize,
@@ -107,6 +107,7 @@ impl PendingOperation {
     /// was applied: the first blames locks or load, and the second a missing leader or quorum. `Unknown`
     /// means that a write may have been applied.
     pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
+        // A read that was queued has not got its turn in time.
         if self.queued_attempt > 0 {
             return OperationResult::Rejected(Rejection::Locked);
         }

@@ -1,8 +1,10 @@
-//! The reads that wait at a leader for their transactions' turns (`partition::reservations`).
+//! Sets the timers of a read that a leader has queued until its transaction's turn
+//! (`partition::reservations`).
 //!
-//! Such a read ends before its client gives up, and the client returns with its place. Those returns take the
-//! CPU time of a client that is already too slow, so a read stays for as long as the client allows. The
-//! gateway then repeats it, which renews its reservation.
+//! Such a read has to end before its client gives up. The client then calls again with its transaction's age,
+//! and so keeps its position in the queue. Those calls take the CPU time of a client that is already too
+//! slow, so a read stays for as long as the client allows, even beyond the usual deadline. The gateway
+//! repeats it meanwhile, which *renews* its reservation at the leader.
 
 use super::Gateway;
 use crate::context::Context;
@@ -12,7 +14,7 @@ use messages::tx::Pace;
 use ring::NodeId;
 
 impl Gateway {
-    /// Lets a read outlast its deadline, once a leader has queued it.
+    /// Records how long the client lets a read wait, in case a leader queues it.
     pub(crate) fn allow_wait(&mut self, op_id: u64, pace: Pace) {
         if let Some(pending) = self.get(op_id) {
             pending.queue_wait_ms = pace.wait_ms;
@@ -26,8 +28,9 @@ impl Gateway {
         let allowed = Duration::from_millis(pending.queue_wait_ms.into()).min(ctx.config.turn_max());
         let renews = allowed > deadline && ctx.peer_has(leader, Capability::RenewedReservations);
         if pending.queued_attempt == 0 {
-            // The end is random, so that the clients of reads that were queued together do not all return
-            // together.
+            // The first notice sets the end: at 75 to 95 % of the allowed time, or without renewals at 50 to
+            // 90 % of the usual timeout. It is random, so that the clients of reads that were queued together
+            // do not all call again together.
             pending.timeout = if renews {
                 let left = allowed - deadline + pending.timeout;
                 left * 3 / 4 + ctx.random_wait(left / 5)
@@ -38,6 +41,7 @@ impl Gateway {
         pending.queued_attempt = pending.queued_attempt.max(attempt);
         let mut until = pending.deadline().max(ctx.now);
         if renews {
+            // The read is repeated well before the leader would drop it.
             until = until.min(ctx.now + deadline / 2);
         }
         pending.wake_at = until;

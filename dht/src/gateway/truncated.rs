@@ -6,8 +6,10 @@
 //!
 //! For example, a test-and-set is refused, and the reply with the key's large value is lost. The repetition
 //! gets the cached refusal, without the value. Nothing was changed, so the gateway runs the test-and-set
-//! again. Invariant: a client never gets a truncated result. An operation that changed nothing runs again,
-//! and any other has an unknown outcome.
+//! again.
+//!
+//! Invariant: a client never gets a truncated result. An operation that changed nothing runs again, and any
+//! other has an unknown outcome.
 
 use super::{Gateway, OperationResult, SLOT_BITS, SessionKey};
 use crate::context::Context;

@@ -1,20 +1,21 @@
 //! A replica's secondary indexes. They are derived from its records, and are in no log, snapshot or quota.
 //!
-//! An index serves finds. It covers the keys with one prefix, either in one collection or outside the
-//! collections. It maps each term to the keys that have it. For example, an index on `city` lists the key
-//! `u1` with the value `{"city": "Oslo"}` under the term for "Oslo".
+//! An index serves finds. It covers the keys with one prefix, either in one collection or among the plain
+//! keys. Its *entries* are the sorted pairs of a term and a key whose value has that term. For example, an
+//! index on `city` lists the key `u1` with the value `{"city": "Oslo"}` under the term for "Oslo". An index
+//! can have several fields, and then joins their terms into one: on `city,age`, it has the keys of each city
+//! together, in the order of `age`.
 //!
 //! [`Indexes::define`] creates empty indexes, and [`Indexes::build`] fills them. An index is *complete* once
-//! it has read all keys that existed when it was defined. [`Indexes::apply`] keeps it current, and a find
-//! asks it for [`FieldIndex::candidates`].
+//! it has read all keys that existed when it was defined. [`Indexes::apply`] keeps it current, also while it
+//! is being built. A find asks it for [`FieldIndex::candidates`], or for `ranked` if it is sorted by a field.
 //!
-//! Indexing must not stall the node, so each call is a slice with a budget. That is counted in bytes of work,
-//! or in *steps* of `INSERT_WORK_BYTES` each. [`Indexes::settle`] catches up with the written keys that
-//! exceeded the budget.
+//! Indexing must not stall the node, so each call has a budget. `build` counts it in bytes of work
+//! (`work_left`), and the other calls in *steps* of `INSERT_WORK_BYTES` each. A written key that exceeds the
+//! budget *waits*, until [`Indexes::settle`] indexes it.
 //!
 //! Invariant: a complete index lists the current value of each of its keys under all terms of that value,
-//! unless the key waits to be indexed. Keys wait when more of them are written at once than one slice can
-//! index.
+//! unless the key waits.
 
 use core::ops::Bound;
 use filter::terms::{OrderedTerms, TermRange, split_rank};
@@ -33,17 +34,17 @@ const ENTRY_BYTES: usize = 96;
 /// The work of adding an entry, as the number of bytes that take as long to process (`store::records::work`).
 const INSERT_WORK_BYTES: usize = 1 << 10;
 
-/// The keys among which an index has found all matches.
+/// The keys that may match a filter, according to an index. The caller still has to test each.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     /// In any order. They may repeat.
     pub(super) keys: Vec<Key>,
-    /// If set, the keys beyond this bound are not covered.
+    /// If set, the list was cut off at this bound, and there may be matches beyond it.
     pub(super) end: Option<Key>,
 }
 
 impl Candidates {
-    /// Those in a range, once they are sorted.
+    /// The candidates in a range. The caller must have sorted `keys`.
     pub(super) fn within<'a>(&'a self, span: &KeyRange) -> &'a [Key] {
         let from_start = &self.keys[self.keys.partition_point(|key| *key < span.from)..];
         &from_start[..from_start.partition_point(|key| span.reaches(key))]
@@ -54,7 +55,7 @@ impl Candidates {
 #[derive(Debug)]
 struct WaitingKey {
     key: Key,
-    /// The value whose terms have to be removed.
+    /// The value before the write, whose terms have to be removed. `None` if the key had no value.
     previous: Option<Value>,
 }
 
@@ -74,7 +75,7 @@ pub(super) struct FieldIndex {
     waiting: VecDeque<WaitingKey>,
     /// The memory of `entries` and `waiting`.
     bytes: usize,
-    /// The keys that have yet to be read, until it is complete.
+    /// The keys that `build` has yet to index. `None` once the index is complete.
     unread: Option<KeyRange>,
 }
 
@@ -169,7 +170,7 @@ impl FieldIndex {
         work_bytes
     }
 
-    /// Reads further keys, until the work that is left is used up.
+    /// Indexes the next keys of `unread`, until `work_left` is used up.
     fn build(&mut self, records: &Records, work_left: &mut usize) {
         let Some(unread) = self.unread.clone() else { return };
         let definition = Arc::clone(&self.definition);
@@ -187,7 +188,7 @@ impl FieldIndex {
         self.unread = next.map(|from| KeyRange { from, ..unread });
     }
 
-    /// Indexes keys until the work that is left is used up. Returns the first key that was not indexed.
+    /// Indexes keys until `work_left` is used up. Returns the first key that was not indexed, if any is left.
     fn add_keys<'k, 'v>(
         &mut self,
         values: impl Iterator<Item = (&'k Key, Option<ValueRef<'v>>)>,
@@ -202,8 +203,8 @@ impl FieldIndex {
         None
     }
 
-    /// The unread keys of a scan that have a term in one of the ranges. `visits_max` limits the entries that
-    /// are read:
+    /// The keys in the scan's span that have a term in one of the `ranges`. `visits_max` limits the entries
+    /// that are read:
     ///
     /// - The keys of a single term, as for `city == "Oslo"`, are in order, so the first of them are enough
     ///   for a page of results. The rest are cut off at `Candidates::end`.
@@ -237,12 +238,19 @@ impl FieldIndex {
         Some(found)
     }
 
-    /// The entries among `terms` whose ranks are in a range, each with the term of the last field.
+    /// Lists keys in the order of the index's last field, each with that field's term.
+    ///
+    /// For example, take an index on `city,age`, and the filter `city == "Oslo" and age > 30` sorted by
+    /// `age`. `terms.fixed` is the term of "Oslo", and `terms.last` has the terms of the ages that can match.
+    /// `ranks` is the part of the order that the scan has yet to return, such as all after age 41 and key
+    /// `u7`.
     pub(super) fn ranked<'a>(
         &'a self,
         terms: &OrderedTerms,
         ranks: &KeyRange,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a Key)> + use<'a> {
+        // `first` and `end` are pairs of the last field's term and a key, and bound the intersection of
+        // `terms.last` and `ranks`. `entry` puts the fixed terms in front of such a pair.
         let entry =
             |(term, key): (&[u8], &[u8])| (Key::new(&[&terms.fixed[..], term].concat()), Key::new(key));
         let (after_last, ranks_end) = (terms.last.end().successor(), ranks.end());
@@ -252,12 +260,13 @@ impl FieldIndex {
             .map(|end| split_rank(end.as_bytes()))
             .fold((after_last.as_bytes(), &[][..]), Ord::min);
         let fixed_bytes = terms.fixed.len();
+        // The intersection may be empty, and `range` panics if its end is before its start.
         let entries = self.entries.range(entry(first)..entry(end.max(first)));
         entries.map(move |(term, key)| (term.as_bytes().get(fixed_bytes..).unwrap_or_default(), key))
     }
 
-    /// Adds the first `keys_max` unread keys that have a term. If there are more, `found` ends before the
-    /// next one.
+    /// Adds the first `keys_max` keys in the scan's span that have this term. If there are more, `found.end`
+    /// becomes the bound before the next one, unless another term was cut off earlier.
     fn collect_term(&self, term: &Key, scan: &Scan, keys_max: usize, found: &mut Candidates) {
         let Scan { span, is_reversed, .. } = scan;
         let first = (term.clone(), span.from.clone());
@@ -292,7 +301,8 @@ impl Indexes {
         self.all.iter().find(|index| *index.definition == *definition).map_or(0, |index| index.bytes)
     }
 
-    /// Drops the indexes that are not among these, and adds the missing ones as empty.
+    /// Drops the indexes that are not among these, and adds the missing ones as empty. The caller has to make
+    /// the records report their written keys, as `Replicas::change_indexes` does.
     pub(crate) fn define<'a>(&mut self, definitions: impl Iterator<Item = &'a Arc<IndexDefinition>>) {
         let mut former = core::mem::take(&mut self.all);
         self.all.extend(definitions.map(|definition| {
@@ -306,7 +316,7 @@ impl Indexes {
         self.all.iter().all(|index| index.unread.is_none())
     }
 
-    /// Continues to build the incomplete indexes, until the work that is left is used up.
+    /// Continues to build the incomplete indexes, until `work_left` is used up.
     pub(crate) fn build(&mut self, records: &Records, work_left: &mut usize) {
         self.all.iter_mut().for_each(|index| index.build(records, work_left));
     }
@@ -369,7 +379,7 @@ impl Indexes {
     }
 
     /// Drops the indexes whose keys a command has replaced wholesale, as a restore or the deletion of a
-    /// collection does. The records do not report such keys one by one.
+    /// collection does. The records do not report such keys one by one. `Finds::maintain` defines them again.
     fn drop_invalidated(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
         let invalidated = self.all.extract_if(.., |index| index.is_invalidated(records, action));
