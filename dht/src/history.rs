@@ -1,6 +1,8 @@
 //! Keeps the histories of a node's replicas in step with the ring's rules, and within their limits.
 //!
-//! A *step* is a log entry that sets the rules, or trims a queue of events.
+//! A *step* is a log entry that sets the rules, or trims a queue of events. A rule for collections queues
+//! only their revision numbers, so it also *holds* those collections: it keeps them from compacting the
+//! revisions that its events name.
 //!
 //! A timer runs a *pass* over the node's replicas. In it, each leader logs the rules that its node has been
 //! given, and the trims that are due by age. A rule's limit on bytes applies to all its queues at one node
@@ -27,9 +29,10 @@ use store::history::{Loss, Rules, Scope};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two passes while there is work, or while a rule may have exceeded its limit on bytes.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
-/// The entries that one pass proposes.
+/// The most steps that one pass proposes.
 const STEPS_MAX: usize = 64;
-/// The collections that one pass surveys for status reports.
+/// One pass surveys about this many collections: it measures the history that the rules hold in them, for
+/// status reports.
 const SURVEYED_MAX: usize = 4096;
 /// A rule that is near its limit is checked again when it may have grown by the limit divided by this.
 const RECHECK_DIVISOR: usize = 16;
@@ -44,7 +47,8 @@ pub(crate) struct HistoryKeeper {
     /// When the events of all rules together exceed this size, the next pass comes soon. Below it, no rule
     /// can have passed its limit by much.
     unchecked_bytes_max: usize,
-    /// The same for the events and the histories of collections together, if a rule selects collections.
+    /// The same for the events and the histories of collections together. `None` unless a rule holds
+    /// collections.
     unchecked_history_bytes_max: Option<usize>,
     /// The position of the partition that is surveyed next.
     next_surveyed: usize,
@@ -94,6 +98,8 @@ impl HistoryKeeper {
         // Each `queues` has the queues of one rule in all replicas of this node.
         for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {
             let bytes_max = queues.bytes_max();
+            // The exact size of the held histories takes a visit to each collection, so an upper bound is
+            // tried first.
             let (mut held, mut held_bytes) = (Vec::new(), queues.held_bytes_max());
             if queues.bytes + held_bytes > bytes_max {
                 held = queues.held_collections(ctx);
@@ -102,7 +108,8 @@ impl HistoryKeeper {
             let room = bytes_max.saturating_sub(queues.bytes + held_bytes);
             growth_max = growth_max.min(room.max(bytes_max / RECHECK_DIVISOR));
             if queues.bytes + held_bytes > bytes_max {
-                // Going a quarter below the limit makes the trims of each partition rare.
+                // The queues and the held histories share three quarters of the limit, which makes trims
+                // rare. Neither may exceed `share`, and the smaller leaves its unused part to the larger.
                 let ascending = [queues.bytes.min(held_bytes), queues.bytes.max(held_bytes)];
                 let share = fair_share(ascending.into_iter(), bytes_max / 4 * 3);
                 self.has_work |= reclaim.compact_held(ctx, gateway, held, share);

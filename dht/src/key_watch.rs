@@ -2,7 +2,8 @@
 //!
 //! A plain key is hashed to its partition, so a watch of a prefix has to follow all partitions. A watch reads
 //! one of two *sources*: the replicas' change logs, which only name the changed keys, or a history, which
-//! keeps every change under a configured prefix.
+//! keeps every change under a configured prefix. A watch of whole transactions reads a history too, but
+//! counts as a source of its own.
 //!
 //! At the watcher's gateway, the `subscriber` has one `feed` for each source. A feed keeps one long poll open
 //! at each node that leads partitions, for all of those partitions and all watchers together. At the polled

@@ -120,16 +120,14 @@ pub struct DhtNode {
     leaving: Leaving,
     /// Decides when the process may exit after its stop signal.
     stopping: Stopping,
-    /// A *greeting* tells another member this node's release and feature level, and the nodes that were
-    /// removed.
+    /// Exchanges greetings with the other members.
     greetings: Greetings,
     /// Keeps this node from serving (`Phase::LevelWait`) while the ring's feature level is too old for this
     /// release.
     level_wait: LevelWait,
     /// Raises the feature level on an operator's command.
     upgrade: Upgrade,
-    /// The pending requests about the *layout*: the number of copies of each partition, and the rule that
-    /// places them.
+    /// The pending requests that read or change the layout.
     layout_requests: BTreeMap<RequestId, LayoutStep>,
 
     // Backups, and a durable node's write-ahead log.
@@ -157,11 +155,11 @@ pub struct DhtNode {
     rates: CollectionRates,
 
     // Reads of many keys, watches, and reads without a quorum.
-    /// A *find* is a query for the keys whose JSON documents match a filter.
+    /// Runs scans and the building of indexes in slices.
     pub(crate) finds: Finds,
-    /// A *sweep* reads all partitions, with one request to each node.
+    /// Coordinates the sweeps of this node's clients and transactions.
     sweeps: Sweeps,
-    /// A *cut* is the states of all partitions at one instant, which a client reads as a snapshot.
+    /// Takes cuts, for clients' snapshots and for backups.
     pub(crate) cuts: Cuts,
     /// Answers the polls for changed keys from this node's replicas.
     publisher: Publisher,
@@ -189,12 +187,13 @@ pub struct DhtNode {
     monitor: Monitor,
 
     // Gossip and periodic checks.
-    /// A *claim* is a node's gossiped statement that it leads a partition, with that partition's members.
+    /// The last claim that this node has seen for each partition.
     claim_history: ClaimHistory,
     /// When this node next updates its own claims.
     next_claims: Time,
+    /// When `periodic_maintenance` next runs, which also gossips this node's load.
     next_load_report: Time,
-    /// The number of members that were gone at the last periodic check.
+    /// The number of members that were gone (dead for `GONE_AFTER`) at the last periodic check.
     members_gone: usize,
     /// Whether memory was full at the last periodic check.
     was_full: bool,
@@ -398,7 +397,6 @@ impl DhtNode {
     /// to be verified.
     fn should_drop(&self, from: NodeRef, message: &Message) -> bool {
         let ctx = &self.ctx;
-        // A *retired* node was removed, or has left for good.
         if ctx.peers.retired.contains(&from.id) {
             return true;
         }
@@ -442,8 +440,7 @@ impl DhtNode {
     fn route_request(&mut self, id: RequestId, request: Request) {
         let ctx = &mut self.ctx;
         match request {
-            // From the server process, about joining. The *seeds* are the addresses at which it looks for a
-            // ring.
+            // From the server process, about joining and closing.
             Request::Start { seeds, skip_probation, replication_factor } => {
                 ctx.reply(id, Reply::Ok);
                 self.joining.start(ctx, &mut self.replicas, seeds, skip_probation, replication_factor);
@@ -728,8 +725,7 @@ impl DhtNode {
         self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
     }
 
-    /// Starts to read a *point*: the current position in the log of the partition that will decide a client's
-    /// commit.
+    /// Starts to read a point in the log of the partition that will decide a client's commit.
     ///
     /// That partition recognises a repeated commit by its id, but forgets old ids. A commit with the point
     /// 500 can only be recorded after 500. So if only the ids up to 400 are forgotten, a missing id proves
@@ -809,8 +805,8 @@ impl DhtNode {
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
         // In a *follower read*, the leader sends a checksum, and the local replica supplies the keys. A
-        // replica refuses that during a restore. The ring's internal collection of users and definitions has
-        // to stay readable even then, so it is always read at the leader.
+        // replica refuses that during a restore. The ring's own collection has to stay readable even then, so
+        // it is always read at the leader.
         let is_follower_read = !collection.is_ring_collection()
             && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&self.ctx, &query));
         let operation = if is_follower_read {
@@ -867,6 +863,7 @@ impl DhtNode {
         if let Some(failure) = if is_stale { self.not_ready() } else { self.admission_failure() } {
             return self.ctx.reply(id, Reply::Failed(failure));
         }
+        // A scan of a single plain key needs only that key's partition, and no sweep.
         if let Some(key) = scan.single_key().cloned() {
             scan.space = ScanSpace::Partition(self.ctx.partition(&key));
             scan.span.start_at(&key);
@@ -875,6 +872,7 @@ impl DhtNode {
         scan.collection().into_iter().for_each(|name| self.rates.count(name));
         match (limits::check_scan(&self.ctx, &scan), scan.at) {
             (Err(failure), _) => self.ctx.reply(id, Reply::Failed(failure)),
+            // The scan concerns more than one partition.
             (Ok(None), _) => self.begin_sweep(SweepCaller::Client(id), *scan),
             (Ok(Some(partition)), At::Stale(age_max)) => {
                 let node = Components {

@@ -22,6 +22,10 @@
 //! many events, has been delivered. A *loss* is a node's answer that it cannot continue from a position. The
 //! request records it as a *doubt*, asks the other replicas, and fails only if the doubt lasts.
 //!
+//! A watch of whole transactions can also *await* that a partition's position or watermark reaches an index,
+//! even without an event. A long poll ends for that only if it *names* the index. Such a watch can also
+//! *hold* its position in a partition, and then gets no events from there.
+//!
 //! The index `CURSOR_NOW` stands for "the end of the log, wherever that is". See `docs/design/watches.md`,
 //! "Feeds".
 //!
@@ -65,8 +69,8 @@ const EVENT_PAUSE: Duration = Duration::from_micros(500);
 /// The least time between two polls of a node's change logs. They report a key once however often it has
 /// changed, so a hot key would cause no pause.
 const CHANGE_POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
-/// What a request awaits usually comes with an event within this time. Only then is a long poll replaced in
-/// order to name it.
+/// What a request awaits usually comes with an event within this time. Only after it is a long poll replaced
+/// by one that names the awaited index.
 const AWAIT_DELAY: Duration = Duration::from_millis(2);
 /// The pause after a read that has not moved its request's position.
 const READ_PAUSE: Duration = Duration::from_millis(50);
@@ -103,7 +107,7 @@ struct SentPoll {
     /// Whether the leaders, the prefixes or a shared position have changed since, so that a long poll has to
     /// be replaced.
     is_outdated: bool,
-    /// What it has named as awaited.
+    /// The awaited indexes that it has named.
     awaited: BTreeMap<PartitionId, Awaited>,
     sent_at: Time,
     overdue_at: Time,
@@ -152,7 +156,7 @@ pub(super) struct Feed {
     requests: BTreeMap<u64, Waiting>,
     /// The numbers of the requests that are behind in some partition, and so send polls of their own.
     readers: BTreeSet<u64>,
-    /// The numbers of the requests that await something besides events.
+    /// The numbers of the requests that await an index.
     awaiting: BTreeSet<u64>,
     /// The prefixes that polls name, and an index from a key to the requests that want it.
     interests: Interests,
@@ -235,7 +239,7 @@ impl Feed {
             self.lanes.restart(ctx, replicas);
             self.next_check = Some(ctx.now + CHECK_INTERVAL);
         } else if self.lanes.len() != request.position.indexes.len() {
-            // The position is for a cluster (a *ring*) with another number of partitions.
+            // The position is for a ring with another number of partitions.
             return ctx.reply(request.id, Reply::PositionLost(PositionLoss::OtherRing));
         }
         let number = ctx.next_id();
@@ -444,7 +448,8 @@ impl Feed {
             .for_each(|sent| sent.is_outdated = true);
     }
 
-    /// What the requests await in the partitions that a node leads, unless the shared position has it.
+    /// What the requests await in the partitions that a node leads, without what the shared position or its
+    /// watermark has already reached.
     fn awaited_at(&self, node: NodeId) -> BTreeMap<PartitionId, Awaited> {
         let mut all = BTreeMap::<PartitionId, Awaited>::new();
         let requests = self.awaiting.iter().filter_map(|number| self.requests.get(number));
@@ -460,8 +465,9 @@ impl Feed {
         all
     }
 
-    /// Has the long polls replaced that would miss what a request awaits. A recent one is left for the next
-    /// time, because a busy node answers it soon, and every new poll names what is awaited.
+    /// Marks the long polls as outdated that do not name what a request awaits, so that the next round
+    /// replaces them. A recent poll is left for the next call, because a busy node answers it soon, and every
+    /// new poll names what is awaited.
     fn name_awaited(&mut self, now: Time) {
         if self.awaiting.is_empty() {
             return;
@@ -657,6 +663,8 @@ impl Feed {
         let wait = if poll.waits { ctx.config.watch_poll_timeout } else { Duration::ZERO };
         let progress =
             if let Purpose::Read(read) = &purpose { read.progress.clone() } else { BTreeMap::new() };
+        // Only for whole transactions, a read has a limit on events for each partition, and a shared poll
+        // names the awaited indexes.
         let (mut limits, mut awaited) = (Vec::new(), BTreeMap::new());
         match (&self.source, &purpose) {
             (WatchSource::Transactions(_), Purpose::Read(read)) => {
@@ -939,7 +947,7 @@ fn catch_up(request: &mut Waiting, lanes: &Lanes) {
 /// Gives a request all its events up to a partition's shared position, if they are kept and fit into its
 /// reply. Returns whether it has done so.
 fn take_kept_events(request: &mut Waiting, lanes: &Lanes, partition: PartitionId) -> bool {
-    // The kept events cannot finish a listing.
+    // The kept events cannot finish a listing, and a held position must not move.
     if request.position.progress.contains_key(&partition) || request.is_held_in(partition) {
         return false;
     }

@@ -210,8 +210,9 @@ impl HistoryReader<'_> {
         match cause {
             Cause::Write | Cause::TtlChange | Cause::Expiry | Cause::Transaction(_) => {
                 let placed = if self.wants_places { change.placed.clone() } else { None };
-                // An event counts only its share of the places, but a reply has all of them for any one
-                // event.
+                // The events of one entry share their places, and each counts only its part of them. But a
+                // reply carries all the places even if it has only one of those events, so the first event
+                // pays the rest.
                 if let Some(placed) = &placed
                     && self.events.last().is_none_or(|last| last.index != index)
                 {

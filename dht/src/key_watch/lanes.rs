@@ -1,7 +1,7 @@
 //! The state for each partition that lets a node serve many watchers of keys from one subscription.
 //!
 //! A feed polls the partitions' leaders once for all watchers at this node, from one *shared position*, and a
-//! lane is its state for one partition.
+//! *lane* is its state for one partition. That is unrelated to the lanes of messages.
 //!
 //! The shared position may move between two requests of a watcher, so a lane keeps the latest events. For
 //! example, a watcher returns with position 40 when the lane has reached 43. If the lane has kept the events
@@ -55,7 +55,7 @@ impl Lane {
         (self.reached, self.kept_after, self.recent) = (index, index, VecDeque::new());
     }
 
-    /// A lower bound of the watermark at this index.
+    /// A lower bound of the watermark at this index. It is 0 before the shared position, where none is known.
     pub(super) fn watermark_at(&self, index: Index) -> Index {
         if self.reached <= index { self.watermark } else { 0 }
     }

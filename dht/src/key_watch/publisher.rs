@@ -1,7 +1,8 @@
 //! Answers the gateways' polls for changes, from the replicas' change logs and histories.
 //!
-//! A gateway long-polls the partitions' leaders for the changes under some key prefixes, from one of two
-//! sources: the change logs (`WatchSource::Latest`) or a history.
+//! A gateway long-polls the partitions' leaders for the changes under some key prefixes, from one *source*:
+//! the change logs (`WatchSource::Latest`) or a history. A watch of whole transactions reads a history too,
+//! and also gets the transactions' places and the logs' watermarks.
 //!
 //! A poll has a *cursor*, a log index, for each partition, and is *parked* here until it has news or its time
 //! is up. The reply has *reports*, each on one part of a partition's log.
@@ -65,12 +66,12 @@ struct Cursor {
     lag_ms: u64,
     /// Whether the last look at the replica has produced a report.
     has_news: bool,
-    /// A lower bound of the watermark at `reached`. Only a poll for whole transactions has this and the next
-    /// two.
+    /// A lower bound of the watermark at `reached`. Only a poll for whole transactions sets this,
+    /// `events_max` and `awaited`.
     watermark: Index,
     /// The most events of its report.
     events_max: usize,
-    /// What is news besides an event.
+    /// The indexes that `reached` or `watermark` can reach to cause a reply even without an event.
     awaited: Awaited,
 }
 
@@ -231,8 +232,8 @@ impl ParkedPoll {
         self.cursors.get_mut(found)
     }
 
-    /// The *places* (indexes in `cursors`) to read, in order: those of the partitions in `only`, or all if it
-    /// is `None`.
+    /// The indexes in `cursors` to read, in order: those of the partitions in `only`, or all if it is `None`.
+    /// These `places` are unrelated to those of transactions.
     fn reading_order(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
         let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
         let mut places: Vec<usize> = match only {
@@ -277,7 +278,7 @@ impl ParkedPoll {
         is_due
     }
 
-    /// Moves the cursor at this place along its partition's log. Returns its report if it has news.
+    /// Moves the cursor `self.cursors[place]` along its partition's log. Returns its report if it has news.
     fn follow_log(
         &mut self,
         ctx: &mut Context,
@@ -374,10 +375,12 @@ impl Cursor {
         }
     }
 
-    /// Takes the replica's watermark if the cursor is at the end of the log, and has awaited locks resolved.
+    /// Takes the replica's watermark if the cursor is at the end of the log. If key locks keep the watermark
+    /// below the awaited index, the leader treats the watch as a read that they block, so that even the locks
+    /// of a failed coordinator get resolved.
     fn follow_locks(&mut self, ctx: &mut Context, p: &mut Partition) {
         let head = p.log.chosen();
-        // The gateway has the watermark of a log that has not moved.
+        // If the log has not moved and no watermark is awaited, the gateway needs no new one.
         if self.reached != head || (self.reached == self.asked && self.awaited.unlocked.is_none()) {
             return;
         }
@@ -477,6 +480,8 @@ impl Cursor {
             return Ok(());
         }
         let mut progress = self.progress.take().map(|progress| *progress).unwrap_or_default();
+        // This partition may have a lower limit on events than the whole reply. The difference is returned to
+        // the budget afterwards.
         let withheld_events = budget.events.saturating_sub(self.events_max);
         budget.events -= withheld_events;
         let read = HistoryReader {

@@ -1,7 +1,8 @@
 //! Receives clients' watch requests at their gateway, and routes each to a `Feed`.
 //!
 //! A watcher long-polls: each request brings its position, and is answered with the changes after it. A
-//! `Feed` polls the partitions' leaders for all watchers of one *source*.
+//! `Feed` polls the partitions' leaders for all watchers of one *source*: the change logs, or a rule's
+//! history.
 //!
 //! Nothing is kept for a watcher between its requests, so a slow one costs no memory, and any node can take
 //! it over.
@@ -17,8 +18,8 @@ use ring::{NodeId, Time};
 use std::collections::BTreeMap;
 use store::history::RULES_MAX;
 
-/// Each rule needs up to two feeds, and `Latest` needs one. The rest is room for watches of rules that this
-/// node has not heard of yet, or that do not exist.
+/// Each rule needs up to two feeds, with and without whole transactions, and `Latest` needs one. The rest is
+/// room for watches of rules that this node has not heard of yet, or that do not exist.
 const FEEDS_MAX: usize = 3 * RULES_MAX;
 
 /// The watch requests of one gateway.

@@ -14,6 +14,10 @@
 //! log positions: `CURSOR_NOW` asks the leader for its current index, and `CURSOR_UNLISTED` means that the
 //! partition's listing has yet to begin.
 //!
+//! A watch of whole transactions has to read all partitions equally far, and steers that with a `Demand`. It
+//! can *hold* its position in a partition, where it then counts as behind but reads nothing. It can also
+//! *await* that a position or a watermark reaches an index, which ends the request even without an event.
+//!
 //! Invariant: a request's `events` are exactly those between the position with which it has arrived and the
 //! one that it has now.
 
@@ -68,7 +72,7 @@ pub(super) struct Waiting {
     /// The numbers of the partitions that the watcher follows, which may be only a part of all.
     pub(super) share: Range<usize>,
     pub(super) events_max: usize,
-    /// It counts as behind in the partitions of which this wants no events, and does not read them.
+    /// The limits on events for each partition, where 0 holds the position, and the awaited indexes.
     pub(super) demand: Demand,
 
     // How far it has come in each partition.
@@ -179,12 +183,12 @@ impl Waiting {
         self.behind.insert(partition);
     }
 
-    /// Whether its position in this partition is to stay where it is.
+    /// Whether the watcher holds its position in this partition.
     pub(super) fn is_held_in(&self, partition: PartitionId) -> bool {
         self.demand.events_max(partition) == 0
     }
 
-    /// Whether something that it awaits has happened.
+    /// Whether a position or a watermark has reached an index that the request awaits.
     pub(super) fn has_awaited(&self, lanes: &Lanes) -> bool {
         self.demand.awaited.iter().any(|(partition, awaited)| {
             let lane = &lanes[*partition];
@@ -195,7 +199,7 @@ impl Waiting {
         })
     }
 
-    /// The watermarks at its position, once that is complete.
+    /// The watermark of each partition at the request's position. `complete_position` must have run.
     pub(super) fn all_watermarks(&self, lanes: &Lanes) -> Vec<Index> {
         let mut all = lanes.watermarks_at(&self.position.indexes);
         for (partition, own) in &self.watermarks {
@@ -270,6 +274,7 @@ impl Waiting {
             Some(progress) => self.position.progress.insert(partition, Progress::clone(progress)),
             None => self.position.progress.remove(&partition),
         };
+        // 0 means that the report has no watermark.
         if report.watermark > 0 {
             self.watermarks.insert(partition, report.watermark);
         }

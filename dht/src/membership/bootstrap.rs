@@ -65,7 +65,7 @@ pub(crate) struct Bootstrap {
     founder_profiles: Vec<(NodeId, Profile)>,
     /// Empty rings that this node's ring, or one that it was in before, has replaced.
     replaced: Vec<RingId>,
-    /// Rings for which this process has created initial replicas.
+    /// Rings for which this process has created initial replicas (invariant 1).
     bootstrapped: BTreeSet<RingId>,
     /// The nodes that may become founders of the next ring that this node creates.
     pending_joins: Vec<PendingJoin>,
@@ -211,7 +211,7 @@ impl Bootstrap {
         &self.founder_profiles
     }
 
-    /// The rings for which this node has created initial replicas.
+    /// The rings for which this node has created initial replicas, which a durable node stores.
     pub(crate) fn history(&self) -> impl Iterator<Item = RingId> {
         self.bootstrapped.iter().copied()
     }

@@ -3,8 +3,8 @@
 //! A member that is proved dead will never vote again, so its partitions may drop it even if the survivors
 //! are no majority. That holds only for a memory-only member, whose state ends with its process.
 //!
-//! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there. Member A
-//! finds out:
+//! A *probe* in this file asks which process listens at an address. For example, the memory-only member B at
+//! 10.0.0.2 goes silent, and a new process C starts there. Member A finds out:
 //!
 //! 1. A sends one probe to 10.0.0.2 and one to its own address, each with a new nonce.
 //! 2. C answers the first with its own id. B no longer listens there, so B and its memory are gone.
@@ -31,8 +31,8 @@ const PROBE_DURATION: Duration = Duration::from_hours(1);
 /// For each this many nodes in the ring, a node waits one more interval between probes, so that the probes of
 /// all nodes do not overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;
-/// The pause between two rounds of probes is at least this part of the longest time for which a member has
-/// been missing.
+/// The pause between two rounds of probes is at least the longest time for which a member has been missing,
+/// divided by this.
 const BACKOFF_DIVISOR: u32 = 16;
 
 /// The number of extra intervals between probes in a ring of this size.

@@ -73,8 +73,7 @@ pub(crate) struct JoinTerms {
     pub(crate) feature_level: Level,
     /// The founders' settings, such as their zones.
     pub(crate) founder_profiles: Vec<(NodeId, Profile)>,
-    /// The *layout* with which the ring was created: the number of copies of each partition, and the rule
-    /// that places them.
+    /// The layout with which the ring was created.
     pub(crate) founding_layout: Layout,
     /// The versions of the ring's keys start after this one.
     pub(crate) first_version: paxos::Index,
@@ -118,11 +117,14 @@ pub(crate) struct Joining {
     /// What each join address has answered.
     seed_states: SeedStates,
     former_members: FormerMembers,
-    /// The node that has admitted this one, and to which ring.
+    /// The ring to which this node was admitted, and the member that admitted it. `yielding` recognises that
+    /// member's address even after the member table has forgotten it.
     admitted_by: Option<(RingId, NodeRef)>,
-    /// When this node last admitted another while it was alone.
+    /// When this node last admitted another while it was alone. For a short time after that, its ring can
+    /// still yield.
     alone_at: Option<Time>,
-    /// The ring that an operator has dissolved in favour of this one. Its late claims are ignored.
+    /// The older ring that an operator has dissolved in favour of this one. Its late requests to yield are
+    /// ignored.
     dissolved: Option<RingId>,
     /// Whether some host name in `--join` does not resolve.
     pub(crate) has_unresolved_seeds: bool,
@@ -446,6 +448,7 @@ impl Joining {
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.join_pending_until = ctx.now;
         self.record_refusal(ctx, from.addr, refusal);
+        // A former member that says that it is in no ring need not be waited for.
         if refusal == JoinRefusal::NotReady && self.former_members.contains(from) {
             return self.on_former_member_absent(ctx, from.addr);
         }
@@ -529,6 +532,8 @@ impl Joining {
         match ctx.phase {
             Phase::Probation if probation_end <= now => self.end_probation(ctx, replicas),
             Phase::Joining | Phase::Probation => {
+                // A restarted node first tries the members that it knew, because its join addresses may lead
+                // to a second ring.
                 let prefers_former_members = self.former_members.probe(ctx);
                 if !prefers_former_members {
                     for addr in self.seeds.clone() {

@@ -1,5 +1,4 @@
-//! Two ways in which a node stops being a member of its ring (the cluster): it leaves gracefully, or the ring
-//! is dissolved.
+//! Two ways in which a node stops being a member of its ring: it leaves gracefully, or the ring is dissolved.
 //!
 //! A leave begins with a request, or when the process of a memory-only node is stopping (`stopping`). The
 //! node gossips that it is leaving, so it is no longer chosen to hold partitions, and their leaders move its
@@ -224,7 +223,7 @@ impl Leaving {
 }
 
 /// Whether this node has replicas, and must not simply drop them. It may drop them if no member stays that
-/// could take them, unless it is *durable* (has a data directory) and the ring has data.
+/// could take them, unless it is durable and the ring has data.
 fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
     // A member that the failure detector has declared dead may only be cut off. It counts unless there is a
     // proof of its death.
@@ -262,6 +261,7 @@ pub(crate) fn on_dissolve_request(
         && named == Some(ring)
         && let Some(other) = other
     {
+        // The other ring may have yielded to this one, and has to open again.
         withdraw_claim(ctx, other.by, other.ring);
         dissolve_ring(ctx, ring, other.ring, other.by.addr);
         is_dissolved = true;

@@ -18,10 +18,10 @@
 //! Invariants:
 //! 1. A waiting node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the
 //!    release that wrote its data directory can still open it.
-//! 2. The wait ends only if a majority and every live member support the level. That of a node that is cut
-//!    off never does.
-//! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the
-//!    others.
+//! 2. The wait ends only if a majority and every live member support the level. So the wait of a node that is
+//!    cut off never ends.
+//! 3. A waiting node stops only for a member that is too old. A node that kept restarting would block the
+//!    upgrade of the others.
 //! 4. The wait raises the level only to 6. Level 7 changes what users' grants mean, so the server raises it
 //!    after converting them, which needs a node that serves.
 //!
@@ -113,8 +113,8 @@ impl LevelWait {
         }
         wait.voters.retain(|node| !has_gone(ctx, *node));
         // A member has answered once this node has a `report`, the state from its greeting.
-        // An answer through a relay does not count. That member may lack the ring's token, and all others
-        // would refuse it at level 7.
+        // An answer through a relay does not count. That member may lack the token with which peers
+        // authenticate, and all others would refuse it at level 7.
         let may_lack_token = |node: &NodeRef| ctx.members.relay_to(node.id).is_some();
         let is_silent = |node: &NodeRef| {
             node.id != ctx.me.id && (ctx.peers.report(node.id).is_none() || may_lack_token(node))
@@ -146,8 +146,6 @@ impl Wait {
         // The revision counts the changes of this node's state. In a large ring, only a new one makes this
         // node greet every member.
         ctx.peers.revision += 1;
-        // A *durable* member has a data directory. It is *absent* while it is declared dead, and may return
-        // at any time.
         let others = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
         let mut voters: Vec<NodeRef> = others.filter(|node| node.id != ctx.me.id).chain([ctx.me]).collect();
         // If there are durable members, only they count. The others have no disk, so they are gone if the
@@ -178,9 +176,9 @@ fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
     greetings::raise_feature_level(ctx, Level::L6);
     greetings::end_level_wait(ctx);
-    // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from
-    // level 5 on, so below it no choice is overwritten. The rule is changed only if the ring has no more
-    // nodes than copies: every node then holds every partition, so no data moves.
+    // Operators can choose the rule only from level 5 on, so below it no choice is overwritten. The rule is
+    // changed only if the ring has no more nodes than copies: every node then holds every partition, so no
+    // data moves.
     if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
         ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
     }

@@ -66,7 +66,8 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    /// Restarts Chord if this node's ring or position has changed, and starts the requested lookups.
+    /// Restarts Chord if this node's ring or position has changed, and starts the lookups that requests have
+    /// asked for.
     pub(crate) fn sync(&mut self, ctx: &mut Context) {
         let ring = if ctx.phase == Phase::Left { None } else { ctx.ring };
         let joined_as = ring.map(|ring| (ring, ctx.members.me().position));
@@ -142,6 +143,7 @@ impl Routing {
                         ctx.placement.lookups_mut().record(ctx.now, id, nodes);
                     }
                     Some(Purpose::Report(request)) => {
+                        // The path ends with the node that was found.
                         path.extend(successors.first().map(|peer| peer.node));
                         path.dedup();
                         ctx.reply(request, Reply::LookedUp(path));

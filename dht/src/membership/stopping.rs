@@ -47,7 +47,8 @@ use ring::members::{MemberState, Vote};
 use ring::{NodeId, PartitionId, Time};
 use survey::Survey;
 
-/// Each check visits all replicas, and the handover needs the CPU.
+/// The time between two checks. It is this long because each visits all replicas, and the handover needs the
+/// CPU.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
 /// How long a node goes on with its handover if no partition needs it. Such a stop should take at most ten
 /// seconds, and the process needs the rest for its clients and its last messages.
@@ -147,8 +148,8 @@ impl Stopping {
         }
     }
 
-    /// Has a durable node write its state, so that the next start has less to catch up on. Returns whether it
-    /// need wait no longer.
+    /// Makes a durable node write its state, so that the next start has less to catch up on. Returns whether
+    /// the node may exit: the state is synced, or cannot be written.
     ///
     /// The checks go on meanwhile. A reply that merely waited for the sync would hang if the disk stalled
     /// now, and could end the process much later, when a partition needs this node again.

@@ -1,5 +1,5 @@
-//! Tells the cluster which partitions this node leads, so that any node can judge whether all have a leader
-//! and enough replicas.
+//! Tells the ring which partitions this node leads, so that any node can judge whether all have a leader and
+//! enough replicas.
 //!
 //! The claims are in the `leadership` record of the node's entry in the member table. Two flags travel with
 //! them: whether the node is restoring lost replicas after an empty start, and whether it has dropped a

@@ -47,8 +47,7 @@ struct LastClaim {
 /// The last claim of each partition, which bridges a change of its leader.
 #[derive(Debug, Default)]
 pub(super) struct ClaimHistory {
-    /// The ring (cluster) to which `last` belongs. The history starts again when this node enters another
-    /// one.
+    /// The ring to which `last` belongs. The history starts again when this node enters another one.
     ring: Option<RingId>,
     /// Indexed by partition.
     last: Vec<LastClaim>,

@@ -8,7 +8,7 @@
 //! 4. `periodic_maintenance` does the work that is due once a second.
 //!
 //! `replicas` are this node's copies of partitions. `gateway` sends the operations of this node's clients to
-//! the partitions' leaders. A timeout alone never proves a node dead, but another process at its address can.
+//! the partitions' leaders.
 
 use super::DhtNode;
 use super::monitor::Figures;
@@ -57,7 +57,7 @@ impl DhtNode {
     pub(super) fn dispatch(&mut self, from: NodeRef, message: Message) {
         let ctx = &mut self.ctx;
         // No valid peer names a partition that the ring does not have, or any partition to a node without a
-        // ring.
+        // ring. A `Message::Log` can also have the id of a shared log in place of a partition.
         let is_known = |p: PartitionId| {
             ctx.partitions.contains(p) || (p.is_shared_log() && matches!(message, Message::Log { .. }))
         };
@@ -133,7 +133,7 @@ impl DhtNode {
                 let verdict = self.death_proofs.on_identity_reply(ctx, from, nonce);
                 self.on_death_verdict(verdict);
             }
-            // Lookups on the hash circle, and the upkeep of their routing tables.
+            // Chord's lookups, and the upkeep of its routing tables.
             Message::Chord(message) => self.routing.on_message(ctx, from, message),
             // This node is the relay between two nodes whose direct link is broken.
             Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
@@ -246,7 +246,7 @@ impl DhtNode {
             }
 
             // --- Reads without a quorum ---
-            // A *freshness check* asks how far this node's replicas have voted, so that the sender can tell
+            // A freshness check asks how far this node's replicas have voted, so that the sender can tell
             // whether its own are current. That bounds the age of *stale reads*, which ask no quorum.
             Message::FreshnessCheck { check_id } => {
                 let expected_digest = None;
@@ -354,11 +354,12 @@ impl DhtNode {
     fn on_scan(&mut self, asker: Asker) {
         let ctx = &mut self.ctx;
         match asker.request.scan.at {
-            // The reply covers no partition.
+            // This node has no pins for the snapshot, so its reply covers no partition.
             At::Snapshot(id) if !self.cuts.is_open(ctx, id) => return asker.send(ctx, ScanReply::default()),
             At::Snapshot(_) | At::Current => self.replicas.on_keys_swept(ctx),
             At::Stale(_) => {}
         }
+        // A transaction lists this range, and also reserves it if it is being retried.
         if let Some(ScanRole::Listing(reservation)) = &asker.request.scan.role {
             // The check of the range will read the change logs.
             ctx.memory.is_watched = true;
@@ -377,8 +378,7 @@ impl DhtNode {
         }
     }
 
-    /// Handles a *greeting*, in which two members exchange their releases and the nodes that were removed.
-    /// This node may learn from it that it has to stop.
+    /// Handles a greeting. This node may learn from it that it has to stop.
     fn on_greeting(&mut self, from: NodeRef, greeting: Greeting) {
         if self.ctx.ring.is_none() || self.ctx.phase == Phase::Left {
             return;
@@ -447,8 +447,8 @@ impl DhtNode {
             // A local follower has applied one of this gateway's writes, so the leader's reply is not needed.
             self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
         } else if let Some((op_id, leader)) = self.gateway.follower_reads.pop_front() {
-            // The leader has only said what is current, and the local replica serves the read if it has got
-            // that far.
+            // The leader has sent only a checksum of a read's result, and the local replica is to supply the
+            // result.
             self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, leader);
         } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
             self.on_operation_done(waiter, result);
@@ -485,13 +485,10 @@ impl DhtNode {
                 ctx.reply(id, client_reply(result));
             }
             Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
-            // A *point* is a position in a partition's log, which a client obtains before it sends a
-            // transaction's commit.
             Waiter::Point(id, partition, started_us) => {
                 let reply = crate::txn::points::reply(ctx, &self.gateway, partition, started_us, &result);
                 ctx.reply(id, reply);
             }
-            // The *layout* is the number of copies of each partition, and the rule that places them.
             Waiter::Layout(id) => self.on_layout_record(id, edit_reply(result)),
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
@@ -538,9 +535,10 @@ impl DhtNode {
                     self.snapshots.request_snapshot(ctx, &self.replicas, partition, source);
                 }
             }
-            // Its members or its leader have changed. The local replica may now be a *stray*, which the
-            // placement excludes.
+            // A shared log's members or leader have changed.
             PartitionNotice::Changed(log) if log.is_shared_log() => self.rebalancer.enqueue(ctx, log),
+            // A partition's members or leader have changed. The local replica may now be a *stray*, which the
+            // placement excludes.
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);
                 self.rebalancer.schedule_stray_check(ctx);
@@ -656,8 +654,7 @@ impl DhtNode {
         self.greetings.schedule(ctx, Duration::ZERO);
         self.replicas.on_node_back(ctx);
         if ctx.peers.retired.contains(&id) {
-            // A *retired* node has left or was removed for good. Stale gossip has brought it back after the
-            // member table had forgotten it.
+            // Stale gossip has brought a retired node back after the member table had forgotten it.
             ctx.members.retire(ctx.now, id);
         } else if id.is_durable() {
             // A durable member may have kept its replicas while it was down, but its leaderships have to move
@@ -706,8 +703,8 @@ impl DhtNode {
         self.replicas.close_all_dead_sessions(ctx);
     }
 
-    /// Does the periodic work. This node's *claims*, its gossip about the partitions that it leads, have a
-    /// timer of their own. Everything else runs once a second, while this node is in a ring.
+    /// Does the periodic work. This node's claims have a timer of their own. Everything else runs once a
+    /// second, while this node is in a ring.
     pub(super) fn periodic_maintenance(&mut self) {
         self.maintain_claims();
         if self.ctx.now < self.next_load_report || !matches!(self.ctx.phase, Phase::Member | Phase::Leaving) {
@@ -835,8 +832,7 @@ fn is_acknowledged_write(result: &OperationResult) -> bool {
         || matches!(answer, CommandResult::Edited(edited) if edited.is_ok())
 }
 
-/// Converts the result of an *edit*, a request to change a collection, that has only read and so has run as a
-/// query.
+/// Converts the result of an edit, also of one that has only read and so has run as a query.
 fn edit_reply(result: OperationResult) -> Reply {
     let OperationResult::Answered(AttemptResult::Queried(queried)) = result else {
         return client_reply(result);

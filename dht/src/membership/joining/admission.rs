@@ -22,9 +22,8 @@ use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 
 /// Why a node does not fit this ring, if it does not.
 fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Option<JoinRefusal> {
-    // The *layout* is the ring's replication factor and placement rule, and has version 0 until it first
-    // changes. The factor is checked only until then. Afterwards a node may be configured with any factor
-    // that the ring has had, and those are not recorded.
+    // The layout has version 0 until it first changes, and the factor is checked only until then. Afterwards
+    // a node may be configured with any factor that the ring has had, and those are not recorded.
     let ring_factor = ctx.layout().copies.get();
     if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != ring_factor) {
         return Some(JoinRefusal::ReplicationFactor { ring: ring_factor });

@@ -1,13 +1,14 @@
 //! Leads a restarted memory-only node back to the members that its previous process knew.
 //!
-//! The node asks who listens at each former member's address. If that member still does, the node asks it to
-//! join. If the connection is refused, or another node answers, the member has ended. So a ring that has
-//! restarted as a whole forms again at once, and an unrelated ring at a reused address is never asked.
+//! The node sends each former member's address a *probe*, which asks who listens there. If that member still
+//! does, the node sends it a join request. If the connection is refused, or another node answers, the member
+//! has ended. So a ring that has restarted as a whole forms again at once, and an unrelated ring at a reused
+//! address is never asked.
 //!
 //! Invariants:
 //! 1. A node creates no ring while a former member is silent, until `former_members_timeout`.
-//! 2. It asks its join addresses only when no former member is left, or after one probation. A second ring
-//!    may be there.
+//! 2. It asks its join addresses only when no former member is left, or after one probation, because they may
+//!    lead to a second ring.
 //! 3. A durable member outlasts its process. It has ended only if another node answers at its address.
 //!
 //! Source: `docs/design/bootstrap.md`, "Former members".
@@ -61,7 +62,8 @@ impl Joining {
         }
     }
 
-    /// Handles a sign that no member of a ring runs at an address (invariant 3).
+    /// Handles a refused connection or a `NotReady` from an address. A memory-only member there has ended,
+    /// but a durable one may still return (invariant 3).
     pub(super) fn on_former_member_absent(&mut self, ctx: &Context, addr: SocketAddr) {
         if !self.former_members.0.iter().any(|member| member.addr == addr && member.id.is_durable()) {
             self.forget_former_member(ctx, addr);
@@ -74,6 +76,7 @@ impl Joining {
         let had_any = !members.is_empty();
         members.retain(|member| member.addr != addr);
         if had_any && members.is_empty() {
+            // The join addresses can be asked at once.
             self.next_probe = Some(ctx.now);
         }
     }

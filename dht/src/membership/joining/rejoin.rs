@@ -100,8 +100,8 @@ impl Joining {
         other: &RingInfo,
         members: u32,
     ) {
-        // Joining nodes are sent to a member that is still running, even if that one does not know the older
-        // ring's past.
+        // A node that has yielded sends joining nodes to a member of the older ring. The prober is certainly
+        // running, so it becomes that member.
         if let Some(older) = &mut ctx.yielded_to
             && older.ring == other.ring
         {
@@ -226,6 +226,7 @@ impl Joining {
     /// Probes the addresses of lost members and join addresses without a member. Returns whether there are
     /// any.
     pub(super) fn send_rejoin_probes(&mut self, ctx: &mut Context, replicas: &Replicas) -> bool {
+        // A node that has yielded invites no other.
         if ctx.yielded_to.is_some() {
             return false;
         }

@@ -7,6 +7,9 @@
 //! 3. B's ring has had another node at that address, so it is the older one. B says so with `OlderRing`.
 //! 4. A closes. When C restarts and asks A to join, A passes that message on, and C joins through B.
 //!
+//! In this file, a *claim* is a ring's statement that it is the older one. If an operator dissolves the older
+//! ring instead, it *withdraws* its claim, and the ring that has yielded opens again.
+//!
 //! Invariants:
 //! 1. Two rings never yield to each other. The older one had a member at the founder's address before the
 //!    founder started.
@@ -37,7 +40,8 @@ use store::restore::RestoreState;
 /// ring does. So a founder still counts as alone for this long.
 const ALONE_GRACE: Duration = Duration::from_secs(30);
 
-/// Whether no other node can be serving this node's ring.
+/// Whether no other node can be serving this node's ring: each is proved dead, has left, or is silent without
+/// ever having confirmed its join.
 fn is_alone(ctx: &Context) -> bool {
     let is_out = |m: &Member| {
         let condition = ctx.member(m.info.node.id);
@@ -72,8 +76,8 @@ fn tell(ctx: &mut Context, to: NodeRef, OlderRing { ring, member, first_version 
     }
 }
 
-/// Tells a member of `ring` that the older ring was dissolved in its favour. The message names the receiver
-/// and its own ring.
+/// Tells a member of `ring` that the older ring was dissolved in its favour. There is no separate message for
+/// that: it is an `OlderRing` that names the receiver and the receiver's own ring.
 pub(crate) fn withdraw_claim(ctx: &mut Context, to: NodeRef, ring: RingId) {
     tell(ctx, to, OlderRing { ring, member: to, first_version: 0 });
 }
@@ -89,7 +93,8 @@ impl Joining {
     /// Tells a node of another ring to yield, if it has taken the address of a member of this one.
     pub(super) fn ask_to_yield(&self, ctx: &mut Context, node: NodeRef) {
         let founders = self.bootstrap.founders().iter().map(|(_, founder)| *founder);
-        // The member table forgets a lost node after an hour, which a network partition can outlast.
+        // The member table forgets a lost node after an hour, which a network partition can outlast. So the
+        // founders and the node that has admitted this one count too.
         let admitted_by = self.admitted_by.filter(|(ring, _)| ctx.ring == Some(*ring)).map(|(_, by)| by);
         let has_lost_address = (ctx.members.iter().map(|m| m.info.node).chain(founders).chain(admitted_by))
             .any(|known| known.addr == node.addr && known.id != node.id);
@@ -102,7 +107,7 @@ impl Joining {
         }
     }
 
-    /// Called before this node admits another.
+    /// Records whether this node is alone just before it admits another (see `ALONE_GRACE`).
     pub(super) fn note_if_alone(&mut self, ctx: &Context) {
         if is_alone(ctx) {
             self.alone_at = Some(ctx.now);
@@ -118,9 +123,12 @@ impl Joining {
         from: NodeRef,
         older: OlderRing,
     ) {
+        // This is the form that `withdraw_claim` sends.
         if ctx.ring == Some(older.ring) && older.member == ctx.me {
             return self.on_claim_withdrawn(ctx, older.ring);
         }
+        // The claim is for this very ring, is a late one of a dissolved ring, or would send this node to its
+        // own address.
         if ctx.ring == Some(older.ring)
             || self.dissolved == Some(older.ring)
             || older.member.addr == ctx.me.addr
@@ -130,6 +138,7 @@ impl Joining {
         let is_from_founder = self.bootstrap.founders().first().is_some_and(|(_, founder)| *founder == from);
         let was_asked = self.seeds.contains(&from.addr) || self.former_members.contains(from);
         match ctx.phase {
+            // The older ring itself claims. The founder decides, and tells the other members.
             Phase::Member if from == older.member => {
                 if self.must_yield(ctx, replicas, older) {
                     self.yield_to(ctx, older);
@@ -139,6 +148,7 @@ impl Joining {
                 }
             }
             Phase::Member if is_from_founder => self.yield_to(ctx, older),
+            // The sender has yielded, and redirects this node's join request.
             Phase::Member if was_asked && knows_no_data(ctx, replicas) => {
                 self.request_ring_switch(ctx, older.member.addr);
             }
@@ -173,8 +183,8 @@ impl Joining {
         }
         // This compares the address too, which a durable node may have changed.
         let is_founder = self.bootstrap.founders().first().is_some_and(|(_, founder)| *founder == ctx.me);
-        // The other ring's member may have used this address between two boots of a durable node. Only the
-        // clocks can tell.
+        // A memory-only founder is certainly younger than the member that had its address. But that member
+        // may have used the address between two boots of a durable founder, so only the clocks can tell then.
         let is_younger =
             !ctx.me.id.is_durable() || created_ms(older.first_version) <= created_ms(ctx.first_version);
         let was_alone = self.alone_at.is_some_and(|at| ctx.now.since(at) < ALONE_GRACE);
@@ -182,7 +192,7 @@ impl Joining {
     }
 
     fn yield_to(&mut self, ctx: &mut Context, older: OlderRing) {
-        // `dissolve` needs the other ring to be in contact.
+        // The operator's `dissolve` works only while the other ring is recorded as being in contact.
         self.report_foreign_ring(ctx, older.member, older.ring);
         if ctx.yielded_to.replace(older).is_none() {
             ctx.emit(Event::Yielded { to: older.ring, member: older.member });

@@ -7,7 +7,8 @@
 //!
 //! The *survey* asks the other members which replicas they have (`survey`). A member announces its exit in
 //! two ways: it is *leaving* if it wants its replicas to be moved, and `is_stopping` if it is durable and its
-//! process is about to exit.
+//! process is about to exit. A partition is *divided* if its staying voters reach each other only through
+//! nodes that stop (`gaps`).
 //!
 //! For example, the memory-only node A stops, in a ring with these other members:
 //!
@@ -283,9 +284,8 @@ fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
         // Unlike a proved death, this is only the failure detector's verdict, so the member may still return.
         MemberState::Dead => {
             let was_long_gone = signal_at.since(m.since) >= GONE_AFTER;
-            // Durable nodes exchange a handshake, the *greeting*, after a start. So an ungreeted member has
-            // been down since this node started. Suppose that a whole cluster is shut down, and one node is
-            // started and stopped again. It must not wait for the others.
+            // An ungreeted member has been down since this durable node started. Suppose that a whole ring is
+            // shut down, and one node is started and stopped again. It must not wait for the others.
             let was_never_seen = ctx.me.id.is_durable() && ctx.is_ungreeted(id);
             was_long_gone || was_never_seen
         }

@@ -16,8 +16,7 @@ use core::time::Duration;
 use ring::NodeRef;
 use ring::members::Vote;
 
-/// The last part of `stop_timeout`, in which the nodes take their turns. It is at most a quarter of that
-/// time.
+/// The nodes take their turns in this last part of `stop_timeout`, or in its last quarter if that is shorter.
 const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How long after its stop signal a node begins to wait for its turn to give up, even though its handover
