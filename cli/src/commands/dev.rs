@@ -14,7 +14,8 @@ use tokio::sync::oneshot;
 
 /// A node with few partitions starts sooner, and clients see no difference.
 const PARTITIONS: u32 = 16;
-/// The kernel's signal for a parent's end would already come when the thread that started this process ends.
+/// How often the parent is checked. The kernel's signal for a parent's death is not used, because it is sent
+/// when the thread that started this process ends, even if the parent lives on.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Run a throw-away node for tests, and print its address as JSON.

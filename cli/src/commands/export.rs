@@ -1,5 +1,9 @@
 //! `export`: writes keys to a file, as JSON Lines or CSV.
 //!
+//! By default, the keys come from a client's snapshot, or with `--collection` from one revision. If that
+//! *instant* is lost, the export begins again. `--no-snapshot` and `--partial` read the current keys instead,
+//! and a closed node is read through a backup (`closed`).
+//!
 //! Invariants:
 //! 1. A key that exists during the whole export is written exactly once, with a value that it had during the
 //!    export.
@@ -194,6 +198,8 @@ impl Export {
         Ok(())
     }
 
+    /// Writes the records, and falls back to a backup if the node is closed to clients. `opened` gets the
+    /// snapshot, so that the caller can release it after a signal.
     async fn write_open_or_closed(
         &self,
         client: &Client,
@@ -342,6 +348,8 @@ impl Export {
         is_empty.then(|| format!("the collection \"{}\" does not exist or has no keys", key_text(name)))
     }
 
+    /// Writes the records without a snapshot. `at_one_revision` reads all pages of a collection at one
+    /// revision.
     async fn write_all(
         &self,
         client: &Client,
@@ -406,6 +414,7 @@ impl Export {
         Ok(counts)
     }
 
+    /// Counts the exported `keys` of a collection, and notes whether `--prefix` seems to have meant its name.
     fn count_collection(&self, counts: &mut Counts, name: String, keys: u64) {
         counts.collection_keys += keys;
         counts.collections += u64::from(keys > 0);

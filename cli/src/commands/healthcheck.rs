@@ -2,7 +2,10 @@
 //!
 //! Swarm has one check for two questions: a rolling update waits for its first success, and a container is
 //! killed when it fails later. So `--or-awaiting-names` checks readiness until it has passed for a process,
-//! and from then on only liveness.
+//! and from then on only liveness (`record` remembers that between runs).
+//!
+//! Swarm also publishes a container's DNS name only once it is healthy, but a node may need those names to
+//! become ready. So the check also passes while a node is only *waiting* for its peers or their names.
 
 mod await_all;
 mod probe_tls;
@@ -135,6 +138,7 @@ fn local_record() -> Option<Record> {
 /// The result of probing a node.
 struct Answer {
     is_ok: bool,
+    /// Whether an HTTP response came, with any status.
     has_answered: bool,
     text: String,
 }
@@ -205,8 +209,8 @@ async fn awaits_peers(settings: &Settings) -> bool {
     !probes.is_empty() && !any_succeeds(probes).await
 }
 
-/// Asks a peer even if its TLS settings lock this node out. Such a node is not just waiting for names, and an
-/// update must stop at it.
+/// Whether a peer is ready. If the peer's TLS settings lock this node out, it is asked again without TLS or
+/// without verification: this node is then not just waiting for names, and an update must stop at it.
 async fn may_be_ready(peer: SocketAddr, own: Option<ProbeTls>) -> bool {
     let (peer, has_tls) = (peer.to_string(), own.is_some());
     let other = match probe(&peer, "/readyz", own).await {
@@ -216,7 +220,7 @@ async fn may_be_ready(peer: SocketAddr, own: Option<ProbeTls>) -> bool {
         Err(e) if tls_error(&e).is_some() => Some(ProbeTls::unverified()),
         Err(_) => return false,
     };
-    // A peer that demands a client certificate does not tell.
+    // A peer that demands a client certificate does not show its readiness, so it counts as ready.
     probe(&peer, "/readyz", other).await.map_or_else(|e| tls_error(&e).is_some(), |(is_ok, _)| is_ok)
 }
 

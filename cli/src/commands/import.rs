@@ -1,7 +1,8 @@
 //! `import`: writes the keys of a file to a ring.
 //!
 //! The file is read twice: once to check it, and once to write it. Before a question on a terminal, a dry run
-//! reads it too.
+//! reads it too. With `--delete`, `reset` takes over after the check, and calls its dry run the *preview*.
+//! The *flags* of a record are the number that Consul stores with a key.
 //!
 //! Invariants:
 //! 1. A file that is malformed, or has a key twice, changes nothing.
@@ -151,7 +152,7 @@ impl Selection {
         let Some(at_ms) = record.expires_at_ms else { return Some(record) };
         let full_ms = match record.ttl {
             Some(ttl) => u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-            // There is no TTL to restart.
+            // The record has only a time of expiry, so `--restart-ttls` cannot bring it back.
             None if self.ttl_rule == TtlRule::Full && at_ms <= now_ms() => return None,
             None => at_ms.saturating_sub(now_ms()).clamp(1, TTL_MS_MAX),
         };
@@ -193,12 +194,13 @@ enum Records<'a> {
 struct Checked {
     warnings: Vec<String>,
     flags: SavedFlags,
+    /// The indexes that a backup has for the selected keys. An import only names those that the ring lacks.
     indexes: Vec<v1::Index>,
     /// The keys that are left out because they have expired.
     expired: u64,
     /// The prefixes with which the file has no record, if there are several.
     unmatched: Vec<String>,
-    /// Only with `--delete`.
+    /// What the backup proves about absent keys. It is set only with `--delete`.
     coverage: Option<Coverage>,
 }
 
@@ -396,7 +398,8 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         }
     }
 
-    /// In any other collection, the records that hold flags would only be unexpected keys.
+    /// Whether Consul's flags are imported. In another collection than Consul's, the records that hold them
+    /// would only be unexpected keys.
     fn keeps_flags(&self) -> bool {
         self.keep_flags || self.collection.as_deref() == Some("consul")
     }
@@ -420,7 +423,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         Ok(Records::Text(Box::new(reader), 0))
     }
 
-    /// The next record with a prefix, and its line. A backup has no lines, and gives 0.
+    /// The next selected record that has not expired, and its line. A backup has no lines, and gives 0.
     fn read(&self, records: &mut Records<'_>) -> Result<Option<(u64, Record)>, Diagnostic> {
         loop {
             let next = match records {
@@ -576,8 +579,8 @@ struct RunningBatches<'a> {
     /// Each returns what its batch has done, and the batch's size if it is complete.
     tasks: JoinSet<(Counts, Result<usize, Diagnostic>)>,
     bytes: usize,
-    /// Whether most keys of the last batch that ended were new. Reading such keys first is wasted, but a
-    /// refused write takes a log entry, so a repeated import reads first.
+    /// Whether most keys of the last finished batch were new. The next batch is then written without reading
+    /// its keys first. Otherwise it reads first, because even a refused write takes a log entry.
     expects_new_keys: bool,
 }
 

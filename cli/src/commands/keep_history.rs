@@ -155,6 +155,7 @@ impl KeepHistory {
     async fn set_rule(&self, client: &Client, prefix: &str) -> Result<Output, Diagnostic> {
         let milliseconds =
             |time: Duration| u64::try_from(time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        // A limit of 0 keeps that of an existing rule, and gives a new rule the default.
         let wanted = v1::HistoryRule {
             prefix: prefix.to_owned(),
             collections: self.collections,

@@ -207,7 +207,7 @@ impl Get {
                 Selection { has_values: true, stale: self.stale, ..Selection::of(collection, key) };
             return listing::print(&kv, selection, format).await;
         }
-        // A script may capture stderr together with the value.
+        // The TTL is a note on stderr, which a script may capture together with the value.
         let shows_ttl = format != Format::Plain || !is_piped();
         let Stale { value: found, age } =
             self.read(&kv.keys(collection), key, shows_ttl).await.map_err(diagnose)?;
@@ -282,7 +282,8 @@ impl Put {
             false => keys.put(&self.key, value, condition, self.ttl).await.map_err(diagnose)?,
         };
         let mut output = written("written", &self.key, version);
-        // In a loop that reads lines, an unset variable makes this take the loop's input.
+        // In a shell loop that reads lines, an unset variable for the value makes `put` take the loop's
+        // input.
         if self.value.is_none() && self.file.is_none() {
             output.notes.push("the value was read from standard input".to_owned());
         }

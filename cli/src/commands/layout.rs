@@ -84,6 +84,7 @@ impl Placement {
 
 async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) -> Result<Output, Diagnostic> {
     let mut client = target.connect().await?;
+    // Without `execute`, this is a dry run. An empty request only reads the current layout.
     let mut r = client.change_layout(request).await.map_err(diagnose)?;
     if request == ChangeLayoutRequest::default() {
         return Ok(output(&r, false));

@@ -83,6 +83,7 @@ async fn read(kv: &Client, collection: &str, lease: i64) -> Result<Option<v1::Le
 
 /// The leases of a collection, each with at least its first key.
 async fn summaries(kv: &Client, collection: &str) -> Result<Vec<v1::Lease>, Diagnostic> {
+    // A request without ids lists all leases, and one with ids describes their keys.
     let request =
         |summaries_of: Vec<i64>| LeasesRequest { collection: collection.to_owned(), lease: 0, summaries_of };
     let listed = kv.leases(request(Vec::new())).await.map_err(diagnose)?;

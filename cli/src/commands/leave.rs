@@ -89,7 +89,8 @@ async fn find_member(name: &str, members: Vec<Member>) -> Result<Member, Diagnos
         .ok_or_else(|| unknown(name))
 }
 
-/// Connects to a member at the address that it advertises.
+/// Connects to a member: at one of the given endpoints if that is the member, and otherwise at the address
+/// that it advertises.
 async fn connect_member(member: &Member, target: &ClientOptions) -> Result<Addressed, Diagnostic> {
     let (id, address) = (id_of(member.node.as_ref()), address_of(member.node.as_ref()));
     if member.state() == State::Dead {

@@ -74,8 +74,8 @@ enum Loss {
 }
 
 impl Lock {
-    /// An unanswered request leaves no doubt here: the command has not run, and a place in the queue expires
-    /// with its lease.
+    /// Adapts the error of acquiring the lock. An unknown outcome becomes a definite failure, because the
+    /// command has not run, and a place in the queue expires with its lease.
     fn not_acquired(&self, report: Diagnostic) -> Diagnostic {
         if report.code == errors::KEY_LOCKED {
             // That code shares its exit code with a lost lock, whose command may have run in part.
@@ -102,7 +102,7 @@ impl Lock {
         format!("{user}{host}, pid {}: {}", std::process::id(), program.display())
     }
 
-    /// An ordinary wait is reported only to a person, since cron would mail every line.
+    /// An ordinary wait is reported only to a terminal, since cron would mail every line.
     fn explain_wait(&self, Blocker { is_data, cause, fix, .. }: &Blocker) {
         let waiting = format!("waiting for the lock \"{}\": {cause}", key_text(&self.name));
         if *is_data {

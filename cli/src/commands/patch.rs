@@ -1,4 +1,4 @@
-//! `patch`: changes a part of a JSON document.
+//! `patch`: changes a part of a JSON document. A merge patch that looks like a mistake needs a confirmation.
 
 use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};

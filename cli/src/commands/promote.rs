@@ -85,7 +85,7 @@ impl Promote {
         if !done.shortfall.is_empty() {
             output.warnings.push(format!("the destination may have a newer point: {}", done.shortfall));
         }
-        // A node of release 0.9 ignores the request's field.
+        // A node of release 0.9 ignores `at` in the request.
         if !at.is_empty() && done.point != at {
             output.warnings.push(format!("the ring was opened at {}, and not at {at}", done.point));
             output.exit = Exit::Findings;

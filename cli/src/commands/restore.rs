@@ -1,5 +1,9 @@
 //! `restore`, `open` and `raise-revision`.
 //!
+//! A backup of a whole ring goes into an empty ring (`ring`), and one collection into a serving ring
+//! (`collection`). A *snapshot* here is a file of `etcdctl snapshot save`, which has no header and can take
+//! either way.
+//!
 //! Invariants:
 //! 1. The ring is not changed before the whole file is verified.
 //! 2. Clients see the result only if the bytes that were loaded are the bytes that were verified.
@@ -102,7 +106,7 @@ pub(crate) struct Restore {
 struct Job<'a> {
     flags: &'a Restore,
     file: BackupSource,
-    /// Of the entries to restore.
+    /// The summary of only the entries that are to be restored.
     summary: Summary,
     client: Client,
     target: &'a ClientOptions,
@@ -231,7 +235,8 @@ impl Job<'_> {
         }
     }
 
-    /// In an empty ring, a snapshot's keys keep their revisions, and an interrupted restore is taken over.
+    /// Restores a snapshot as a whole ring if possible, and otherwise as a collection. As a whole ring, its
+    /// keys keep their revisions, and an interrupted restore is taken over.
     async fn restore_snapshot(&self) -> Result<Output, Diagnostic> {
         let name = self.flags.etcd_collection();
         if self.flags.overwrite {

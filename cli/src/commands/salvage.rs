@@ -1,4 +1,6 @@
 //! `salvage`: forced recovery after a permanent loss of quorum.
+//!
+//! In the API and the output, an *interval* is a partition, and the *lineage* is the recovery epoch.
 
 use crate::addressed::Addressed;
 use crate::client_error::diagnose;

@@ -1,4 +1,8 @@
-//! `agent`, `hosts`, `register` and `services`: service discovery by name.
+//! `register`, and the other commands for service discovery: `agent`, `hosts` and `services`.
+//!
+//! `register` keeps an instance's *entry*, its key in the collection `services`, while the instance is
+//! healthy. With `--keep-failing` it also keeps a *report* of its checks in the registry. Both are on leases,
+//! so they disappear if this process is killed.
 
 pub(super) mod agent;
 mod docker;
@@ -136,6 +140,7 @@ impl Register {
                 docker::guess_host(&engine, host_address::of_nodes(&target.endpoints(), &client).await).await
             }
         };
+        // Without an agent, nothing takes the host out of service.
         let (_, is_in_service) = tokio::sync::watch::channel(None);
         docker::run(engine, (host, self.network), &client, self.ttl, self.keep_failing, is_in_service).await
     }

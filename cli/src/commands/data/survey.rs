@@ -75,6 +75,7 @@ impl Survey {
         Ok(Survey { replay, summary, report, log_damage })
     }
 
+    /// Whether the directory is marked as an old copy, which the node refuses to start from.
     fn is_outdated(&self) -> bool {
         self.summary.node.as_ref().is_some_and(|node| node.is_outdated)
     }

@@ -48,7 +48,7 @@ pub(super) async fn write(
     while let Some(chunk) = backup.next().await.map_err(diagnose)? {
         file.write_all(&chunk.data).map_err(|e| temporary_unwritable(&e))?;
     }
-    // A lease may follow its keys.
+    // The file is read twice, because a lease may come after its keys.
     let mut leases = BTreeMap::new();
     let missing = read(&file, |entry, expires_at_ms| {
         if let BackupEntry::Lease { collection, lease, ttl_s } = entry {

@@ -1,8 +1,8 @@
 //! Writes the keys of collections, with the remaining times of their leases.
 //!
 //! Many collections have only a few keys, so the first pages of several are read at once, and their calls
-//! share the client's stream to each node. No call is in flight during a write, because a full pipe would
-//! make it miss its deadline.
+//! share the client's stream to each node. No call is in flight while the output is written, because a full
+//! pipe would make the call miss its deadline.
 
 use super::sink::Sink;
 use crate::backups::ttls::now_ms;
@@ -16,8 +16,8 @@ use futures_util::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The limits on the first pages that are read at once. Their number grows or shrinks with the size of the
-/// last ones.
+/// The limits on the first pages that are read at once. Each batch has as many as would have fitted into
+/// `BATCH_BYTES` last time, and grows by at most the factor `BATCH_GROWTH`.
 const BATCH_COLLECTIONS_MAX: usize = 128;
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_GROWTH: usize = 4;
@@ -105,7 +105,9 @@ async fn lease_time(client: &Client, collection: &str, lease: i64) -> Result<Lea
 pub(super) struct Collections<'a> {
     client: &'a Client,
     prefix: &'a str,
+    /// The collections that are not opened yet, with their revisions.
     unread: &'a [(String, u64)],
+    /// Those whose first page has been read, or has failed.
     opened: VecDeque<(&'a str, Result<Cursor<'a>, Diagnostic>)>,
     batch_count: usize,
 }

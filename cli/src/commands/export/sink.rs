@@ -1,4 +1,8 @@
 //! Where an export goes: a file that appears only when it is complete, a device or pipe, or stdout.
+//!
+//! The first and the last record are marked, so that an import can tell an export that was cut short. Output
+//! for a pipe can be *kept back* in a spool, so that the export can begin again without a reader having seen
+//! any of it.
 
 use super::spool::Spool;
 use crate::transfer::{Place, Record, RecordLayout};
@@ -20,9 +24,9 @@ pub(super) struct Sink {
     /// The output that is kept back from a pipe or a device.
     spool: Option<Spool>,
     layout: RecordLayout,
-    /// The id of the ring, which only a file names.
+    /// The id of the ring, for the first record. It is `None` unless the output is a regular file.
     ring: Option<String>,
-    /// The latest record. It waits, because the last one has a mark.
+    /// The latest record. It is written only when it is known whether it is the last one.
     pending: Option<Record>,
     has_written: bool,
     is_terminal: bool,
@@ -89,13 +93,13 @@ impl Sink {
 
     fn write_record(&mut self, record: &Record, is_last: bool) -> Result<(), Diagnostic> {
         let is_first = !std::mem::replace(&mut self.has_written, true);
-        // Nothing imports from a screen.
+        // A terminal gets no marks, because nothing is imported from it.
         let place = if self.is_terminal {
             Place::default()
         } else {
             Place { is_first, is_last, ring: self.ring.as_deref() }
         };
-        // CSV also has these characters only inside of JSON.
+        // Escaping them as in JSON is right for CSV too, whose lines have such characters only inside JSON.
         let mut line = escape_json_controls(self.layout.format(record, place));
         if is_first {
             line.insert_str(0, &self.layout.header(place));

@@ -1,4 +1,4 @@
-//! Keeps the output of an export from a pipe until it is complete, so that the export can begin again.
+//! Holds back an export's output for a pipe until it is complete, so that the export can begin again.
 //!
 //! Invariants:
 //! 1. What is on disk is in a file without a name, and encrypted with a key that only this process has.

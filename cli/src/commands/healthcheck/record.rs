@@ -42,7 +42,7 @@ pub(super) struct Record {
 impl Record {
     /// The record of the node whose directory in `/proc` is `process`.
     pub(super) fn of(process: &Path, listen: Listen) -> Option<Record> {
-        // Containers may share the directory.
+        // Containers may share `/dev/shm`, so the file's name includes the network namespace.
         let network = fs::metadata(process.with_file_name("self").join("ns/net")).map_or(0, |ns| ns.ino());
         let address = match listen {
             Listen::Addr(address) => address.to_string(),

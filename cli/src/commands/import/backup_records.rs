@@ -1,4 +1,5 @@
-//! The keys of one key space in a backup, as records to import.
+//! Turns the keys of a backup into records to import. It takes one *key space*, which here is either the
+//! plain keys or one collection.
 //!
 //! Invariants:
 //! 1. A key with a lease is left out, so an import revives no lock, session or registration.
@@ -27,12 +28,14 @@ pub(super) struct BackupRecords<'a> {
     selection: &'a Selection,
     /// The unread entries of a block, with their times of expiry.
     block: std::vec::IntoIter<(BackupEntry, Option<u64>)>,
+    /// The selected keys that were left out because they have a lease, and because they have expired.
     leased: u64,
     pub(super) expired: u64,
-    /// Whether a key gets its full TTL, instead of what is left of it.
+    /// Whether any key so far gets its full TTL, instead of what is left of it.
     restarts_ttls: bool,
-    /// Whether the key space has keys with the prefix, and else a collection that has some.
+    /// Whether the key space has keys with a selected prefix.
     has_keys: bool,
+    /// Another collection that has such keys, which the user may have meant.
     other_collection: Option<String>,
     /// Whether the key space has any keys, with or without the prefix.
     has_key_space: bool,

@@ -26,8 +26,8 @@ use std::time::Duration;
 pub(super) struct Policy {
     pub(super) overwrites: bool,
     pub(super) is_dry_run: bool,
-    /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run records
-    /// them. Any other run writes only the keys that still have them.
+    /// With `--delete`, the versions of the file's keys in the ring, or 0 for absent ones. A dry run, the
+    /// *preview*, records them. Any other run writes only the keys that still have them.
     pub(super) previewed: Option<Arc<KeyVersions>>,
     /// With `--delete`, the file's keys that have a TTL or a lease in the ring.
     pub(super) expiring: Option<Arc<LiveTtls>>,
@@ -52,7 +52,7 @@ struct Task {
     /// The version that the last write was to replace, 0 if the key was absent. `None` if no write may have
     /// been applied.
     replaces: Option<u64>,
-    /// Read only for a record with flags.
+    /// The records in which the ring keeps the key's Consul flags and lock. Empty unless `record` has flags.
     side_records: SideRecords,
 }
 
@@ -147,7 +147,8 @@ impl Batch {
             if tasks.is_empty() {
                 return Ok(());
             }
-            // A node with a low --requests-max admits only a part of the batch each time.
+            // Only a round without progress counts, because a node with a low --requests-max admits only a
+            // part of the batch each time.
             tries += usize::from(tasks.len() == tasks_before);
             tokio::time::sleep(PAUSE).await;
         }
@@ -173,6 +174,7 @@ fn plan(task: Task, present: Option<Entry>, policy: &Policy, counts: &mut Counts
         previewed.set(&task.record.key, version);
     }
     match task.replaces {
+        // An earlier write with an unknown outcome seems to have been applied.
         Some(replaced) if is_equal => counts.count_written(replaced),
         None if is_equal => counts.unchanged += 1,
         _ if policy.has_changed(&task.record.key, version) => counts.count_changed(&task.record.key),
@@ -193,7 +195,8 @@ fn is_same(present: &Value, record: &Record) -> bool {
     *present == record.value || !has_text_key(record) && is_same_text()
 }
 
-/// Reads the keys in one call. The result is `None`, or ends early, where a key must be read on its own.
+/// Reads the keys in one call. `Some(None)` is an absent key. A key with `None`, or beyond the end of the
+/// result, must be read on its own.
 async fn read_together(
     client: &Client,
     collection: Option<&str>,
@@ -212,7 +215,7 @@ async fn read_together(
         return Ok(Vec::new());
     }
     let reads = tasks.iter().fold(Edit::new(), |edit, task| edit.read(Range::of(Span::key(&task.key()))));
-    // The values may be too large for one response.
+    // If this fails, as when the values are too large for one response, each key is read on its own.
     let results = client.collection(name).edit(reads).await.map(|edited| edited.results).unwrap_or_default();
     let entry = |result| {
         if let EditOutcome::Read(mut page) = result { Some(entry_of(page.items.pop())) } else { None }

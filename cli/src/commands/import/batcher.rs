@@ -1,7 +1,8 @@
 //! Collects the records of a file into batches.
 //!
 //! A node replicates and logs the writes of one partition together. Plain keys in the order of a file all go
-//! to different partitions, so they are sorted into *lanes*, each of which covers a few partitions.
+//! to different partitions, so they are sorted into *lanes*, each of which covers a few partitions. They are
+//! unrelated to the lanes of messages.
 //!
 //! Invariants:
 //! 1. Each record is in exactly one batch, and the records of a batch are in the order of the file.

@@ -1,7 +1,7 @@
 //! The flags of Consul's keys, which are records beside the keys (`docs/design/consul-layout.md`).
 //!
 //! Invariant: importing a key has the effect of Consul's PUT. It replaces value and flags in one revision,
-//! and keeps the holder.
+//! and leaves the key locked if a session holds it.
 
 use crate::bulk::reader::Item;
 use crate::bulk::writer::Write;
@@ -45,7 +45,7 @@ impl SideRecords {
         text.and_then(|text| serde_json::from_str::<MetaRecord>(text).ok()).unwrap_or_default().flags
     }
 
-    /// The lease that a held key must keep.
+    /// The lease that the key must keep, if a session holds it. It may be 0, for none.
     pub(super) fn held_lease(&self) -> Option<i64> {
         self.lock.as_ref().and(self.meta.as_ref()).map(|meta| meta.lease)
     }

@@ -31,7 +31,9 @@ impl Sample {
 pub(super) struct Counts {
     pub(super) created: u64,
     pub(super) overwritten: u64,
+    /// Records whose key already had the same value.
     pub(super) unchanged: u64,
+    /// Records whose key has a different value, which stays because `--overwrite` was not given.
     pub(super) kept: u64,
     /// The line and key of the first record that was not written because its key has a different value.
     pub(super) first_kept: Option<(u64, String)>,
@@ -39,12 +41,12 @@ pub(super) struct Counts {
     /// lease.
     pub(super) deleted: u64,
     pub(super) leased: u64,
-    /// The places of the prefixes in which a preview has found keys to delete.
+    /// The indexes in `Prefixes` of those under which the preview of `--delete` has found keys to delete.
     pub(super) prefixes_with_deletions: BTreeSet<usize>,
     /// The keys that are left alone because they have changed since the preview, whether or not the file has
     /// them.
     pub(super) changed: u64,
-    /// Only a dry run fills the first three.
+    /// Some keys of each kind, for messages. Only a dry run fills the first three.
     pub(super) created_keys: Sample,
     pub(super) overwritten_keys: Sample,
     pub(super) deleted_keys: Sample,

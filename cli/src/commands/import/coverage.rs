@@ -1,7 +1,7 @@
 //! Decides whether a file proves that a key did not exist, as `--delete` needs it to.
 //!
-//! Invariant: only a whole backup does, and only for a key space of which it has keys. It is verified before
-//! it is trusted.
+//! Invariant: only a whole backup does. It does so for the plain keys or for a collection only if it has at
+//! least one key there. It is verified before it is trusted.
 
 use super::key_versions::KeyVersions;
 use crate::input::usage;

@@ -1,8 +1,10 @@
-//! Finds and deletes the extra keys, which the ring has in the scope of an import, but the backup does not.
+//! Finds and deletes the *extra keys* of `import --delete`, which the ring has under the selected prefixes,
+//! but the backup does not. They are listed twice: for the *preview* that the user confirms, and to delete
+//! them.
 //!
 //! Invariants:
 //! 1. A key is deleted only if the preview has counted it, and only on the condition that it still has the
-//!    version of then.
+//!    version that the preview saw.
 //! 2. A key with a lease is never deleted, because that could take a lock from its holder.
 //! 3. A Consul key is deleted together with its flags, and not while a session holds it.
 
@@ -37,7 +39,8 @@ struct LiveKey {
     name: Vec<u8>,
     version: u64,
     has_lease: bool,
-    /// Whether it has a TTL or a lease that writing it would remove. A Consul session keeps its key.
+    /// Whether it has a TTL or a lease that writing it would remove. A key that a Consul session holds keeps
+    /// its lease.
     expires: bool,
     /// When its TTL ends, if it is a plain key.
     deadline: Option<Instant>,
@@ -143,7 +146,7 @@ impl<'a> ExtraKeys<'a> {
         }
     }
 
-    /// The listings of all prefixes, with the first at the end.
+    /// The listings of all prefixes, in reverse order because `next_of_all` takes them from the end.
     fn list_all(&self) -> Vec<LiveKeys<'a>> {
         let mut all: Vec<_> = self.prefixes.iter().map(|prefix| self.list(prefix)).collect();
         all.reverse();
@@ -159,7 +162,8 @@ impl<'a> ExtraKeys<'a> {
         Ok(None)
     }
 
-    /// Counts them. Returns those to delete, and the keys of the backup that expire in the ring.
+    /// Counts the extra keys. Returns those to delete, and the backup's keys that have a TTL or a lease in
+    /// the ring.
     pub(super) async fn preview(
         &self,
         counts: &mut Counts,
@@ -275,8 +279,8 @@ impl<'a> ExtraKeys<'a> {
         Ok(unsure)
     }
 
-    /// The deletions of a key's records. That of a Consul key's absent lock makes them conflict with a new
-    /// holder.
+    /// The deletions of a key's records. For a Consul key they require that its lock record is absent, so
+    /// they fail if a session has acquired the key since.
     fn deletions(&self, key: &LiveKey) -> impl Iterator<Item = Write> + use<> {
         let name = Key::new(&key.name);
         let records = [(Kind::Value, key.version), (Kind::Meta, key.flags_version), (Kind::Lock, 0)];

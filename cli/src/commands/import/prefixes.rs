@@ -22,7 +22,7 @@ impl Prefixes {
         self.0.iter().map(String::as_str)
     }
 
-    /// The place of the prefix that a key has.
+    /// The index of the prefix that a key starts with.
     pub(super) fn find(&self, key: &[u8]) -> Option<usize> {
         let place = self.0.partition_point(|prefix| prefix.as_bytes() <= key).checked_sub(1)?;
         key.starts_with(self.0[place].as_bytes()).then_some(place)

@@ -2,7 +2,7 @@
 //!
 //! A *preview* compares the verified backup with the ring, and records the version of each key. The second
 //! round deletes and writes the keys that still have those versions. It deletes first, because the mistake
-//! may have filled the memory or a quota.
+//! that is being undone may have filled the memory or a quota.
 //!
 //! Invariant: a key is changed only in the way that the preview has counted.
 

@@ -46,8 +46,8 @@ impl SavedFlags {
         }
     }
 
-    /// Gives a key its flags, and drops the record that held them. Text without any such record says nothing
-    /// about flags.
+    /// Gives a key's record its flags, and returns `None` for the record that held them. A text file without
+    /// any record of flags says nothing about them, so its keys keep the flags that they have in the ring.
     pub(super) fn apply(&self, record: Record) -> Option<Record> {
         let knows_flags = self.is_backup || !self.flags.is_empty();
         match self.split(&record).filter(|(key, _)| knows_flags && !self.locked.contains(key)) {

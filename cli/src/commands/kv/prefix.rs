@@ -1,4 +1,5 @@
-//! `del --prefix`.
+//! `del --prefix`: deletes the keys with a prefix. It warns first if the deletion could not be undone, and
+//! afterwards shows the `kvnode undo` command that brings the keys back.
 
 use super::undo_limits;
 use crate::client_error::diagnose;
@@ -34,7 +35,7 @@ pub(super) async fn delete(
     let obstacle = match collection {
         // A delete must also work when its keys cannot be measured, as at a node that is short of memory.
         Some(name) => undo_limits::obstacle(&kv, name, prefix).await.unwrap_or_default(),
-        // Scripts would get this warning every time.
+        // Plain keys have no undo, which is said only in a question. Scripts would get it every time.
         None => (asks && has_terminal()).then(|| NO_UNDO.to_owned()),
     };
     let warning = obstacle.as_deref().map(cannot_be_undone);
@@ -100,7 +101,7 @@ async fn undo_note(kv: &Client, undo: &UndoCommand<'_>) -> Option<String> {
     match preview.map_err(diagnose) {
         Ok(preview) => (preview.restored > 0).then_some(offer),
         Err(e) if e.code == errors::VERSION_DIFFERS => Some(format!("{offer} --skip-changed")),
-        // The undo waits longer than this command.
+        // The dry run has timed out, but `kvnode undo` waits longer, so it may still succeed.
         Err(e) if e.code == errors::NO_RESPONSE => Some(offer),
         Err(e) => Some(format!(
             "this was {revisions} of the collection, and a dry run of its undo failed: {}",

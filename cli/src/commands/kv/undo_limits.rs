@@ -1,4 +1,6 @@
-//! Predicts whether the deletion of a prefix will be too large to undo.
+//! Predicts whether the deletion of a prefix will be too large to undo. An undo reads the deleted keys from
+//! the collection's history. So they must fit into that history, and the events of each revision must fit
+//! into one message.
 //!
 //! It cannot foresee that other writes or a lack of memory push the deletion out of the history.
 
@@ -34,8 +36,8 @@ impl Limits {
         let Limits { config, quota_bytes, data_bytes } = self;
         let freed = size.history_bytes.saturating_sub(size.keys * to_u64(DELETION_OVERHEAD_BYTES));
         let bytes_max = config.collection_history_bytes_max(*quota_bytes, data_bytes.saturating_sub(freed));
-        // A node reads a revision's events in one message. A deletion of more keys is split into small
-        // revisions.
+        // A node reads a revision's events in one message. A deletion of `KEYS_MAX` or more keys is split
+        // into small revisions, which fit.
         let event_bytes = if size.keys < KEYS_MAX { size.name_bytes + size.keys * EVENT_BYTES } else { 0 };
         if size.history_bytes > to_u64(bytes_max) {
             let limit = if bytes_max < config.history_bytes_max {

@@ -26,7 +26,8 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a failed restore tries to discard its staged copy.
 const CANCEL_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The error of a step before the swap, whose own outcome does not matter to clients.
+/// The error for a failure before the swap. Clients see no staged copy, so even an unknown outcome is
+/// reported as not applied.
 fn not_restored(name: &str, report: Diagnostic) -> Diagnostic {
     let fix = match is_transient(&report) {
         true => "check 'kvnode status', and pass several endpoints or a longer --timeout; then run the restore again".to_owned(),
@@ -90,7 +91,8 @@ impl Job<'_> {
         Ok(output)
     }
 
-    /// On a terminal, only what the user was asked about is overwritten.
+    /// Whether the swap may replace keys. On a terminal, an empty collection needs no question, but then keys
+    /// that are written to it meanwhile are not overwritten.
     async fn may_overwrite(&self, name: &str) -> Result<bool, Diagnostic> {
         if !self.flags.overwrite || self.flags.yes || !has_terminal() {
             return Ok(self.flags.overwrite);
@@ -112,7 +114,8 @@ impl Job<'_> {
         Ok(true)
     }
 
-    /// A collection's revisions only grow, so one that is restored from its own backup needs no jump.
+    /// The lowest revision for the restored collection. Under the same name in the same ring, its revision is
+    /// already above all that it has issued. Otherwise it must jump above those of the source.
     async fn first_version(&self, has_same_name: bool) -> u64 {
         if let Some(header) = self.summary.header.as_ref().filter(|_| has_same_name)
             && self.client.status().await.is_ok_and(|status| status.ring == format!("r-{:016x}", header.ring))

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 /// Blocks that are being loaded at once.
 const LOADS_MAX: usize = 4;
-/// Their content, beyond the first. Large values are loaded one at a time.
+/// The limit on their content. A larger block is loaded alone.
 const LOADING_BYTES_MAX: usize = 4 << 20;
 /// The least that an entry counts towards that limit. A replica may apply all blocks in one step, whose time
 /// depends on their entries.

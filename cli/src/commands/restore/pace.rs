@@ -1,7 +1,8 @@
 //! Fits the calls of a restore to the speed of the links.
 //!
 //! A node gives each call a few seconds to reach a quorum. A block that takes longer fails however often it
-//! is repeated.
+//! is repeated. So blocks are split into parts, whose size follows the speed of the last call. For example,
+//! if 256 KiB took 2 s, the next part has 512 KiB.
 //!
 //! Invariant: until the ring has proved to be fast, and after any failure, one part of a block is sent at a
 //! time.
@@ -17,7 +18,8 @@ const CALL_TIME: Duration = Duration::from_secs(4);
 const PART_BYTES_MIN: usize = 64 << 10;
 /// A ring that loads this much within [`CALL_TIME`] gets whole blocks, several at once.
 const FAST_BYTES: usize = 4 << 20;
-/// A link's buffers make a small part look faster than a large one would be.
+/// A part is at most this many times larger than the last, because a link's buffers make a small part look
+/// faster than a large one would be.
 const GROWTH_MAX: usize = 4;
 
 /// Shared by the calls of one restore.
@@ -41,7 +43,8 @@ impl Pace {
         A: Future<Output = Result<(), E>>,
     {
         let turn = self.turn.lock().await;
-        // If the block is damaged, the node reports that.
+        // A fast ring gets the whole block. So does any ring if the block is damaged, and the node reports
+        // that.
         let Some(Ok(entries)) = (self.part_bytes() < FAST_BYTES).then(|| block.entries()) else {
             drop(turn);
             return self.measure(block.content_bytes(), call(block)).await;

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 /// Gives the users and roles among `records` a grant for each of the backup's collections that they had, and
 /// returns those grants.
 pub(super) fn convert(summary: &Summary, records: &mut [SavedRecord]) -> Vec<HeldGrant> {
+    // The mark says that the backup's prefixes already cover only plain keys.
     if summary.ring_records(BACKUP_MARK) > 0 {
         return Vec::new();
     }

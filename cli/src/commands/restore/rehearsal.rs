@@ -43,7 +43,7 @@ fn cannot_start(cause: impl ToString) -> Diagnostic {
 }
 
 impl NodeEnd {
-    /// A signal is a good end.
+    /// Waits until the node has stopped. Returns `Ok` if a signal has stopped it.
     pub(super) async fn wait(&mut self) -> Result<(), Diagnostic> {
         (&mut self.0).await.map_err(cannot_start)?
     }

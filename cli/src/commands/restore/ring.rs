@@ -88,6 +88,7 @@ impl Job<'_> {
     pub(super) async fn complete_ring(&self, begun: Begun) -> Result<Output, Diagnostic> {
         let v1::BeginRestoreResponse { restore, is_loaded, is_awaited } = begun.response;
         let mut expired = 0;
+        // With `is_loaded`, an interrupted restore of the same file has loaded every block already.
         if !is_loaded {
             let pace = Arc::new(Pace::new());
             let send = move |client: Client, block: backup::Block| {

@@ -47,6 +47,7 @@ impl Job<'_> {
         all.flatten().filter(|record| record.key.starts_with(prefix)).collect()
     }
 
+    /// Loads either the users and roles, or else the indexes and the rules of the history.
     async fn load_records(&self, users: bool) -> Result<v1::LoadRingRecordsResponse, Diagnostic> {
         let kinds: &[&[u8]] =
             if users { &[ring_users::PREFIX.as_bytes()] } else { &[INDEX_PREFIX, HISTORY_PREFIX] };
@@ -65,6 +66,7 @@ impl Job<'_> {
     }
 
     /// Loads the users into a ring that is still closed, so that no waiting client finds its token unknown.
+    /// `None` if none were loaded: they are unwanted or absent, or the ring requires no login.
     pub(super) async fn load_awaited_users(&self) -> Result<Option<v1::LoadRingRecordsResponse>, Diagnostic> {
         if self.flags.without_users || self.summary.ring_records(ring_users::PREFIX.as_bytes()) == 0 {
             return Ok(None);

@@ -145,7 +145,8 @@ impl Agent {
             }
         };
         tokio::select! {
-            // The containers see a signal first, and leave their entries to a successor.
+            // The registration of containers must see a signal first. It then leaves their entries to the
+            // next agent, whereas dropping it would revoke their lease.
             biased;
             ended = registered => ended,
             _ = signals.next() => Ok(Exit::Done),

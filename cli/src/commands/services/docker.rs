@@ -1,5 +1,8 @@
 //! `register --docker`: keeps the labelled containers of one Docker engine registered.
 //!
+//! A healthy container has an *entry* in the collection `services`. With `--keep-failing`, a failing one has
+//! a *report* in the registry instead. Pairs in this module hold the entries first, and then the reports.
+//!
 //! Invariants:
 //! 1. What is registered follows from the engine's list of containers. An event only says when to read that
 //!    list, so a missed event, or a restart of either side, leaves nothing wrong for long.
@@ -116,7 +119,8 @@ struct Follower {
     engine: Engine,
     site: Site,
     keeps_failing: bool,
-    /// While the host's agent says that it is not, all containers count as failing.
+    /// Whether the host is in service, according to its agent. With `Some(false)`, all containers count as
+    /// failing.
     is_in_service: watch::Receiver<Option<bool>>,
     /// The ports of the containers for which the list shows none, by id.
     unlisted_ports: BTreeMap<String, BTreeSet<u16>>,
@@ -152,7 +156,7 @@ impl Follower {
         listed_at: &mut Instant,
     ) -> io::Result<!> {
         let mut events = self.engine.events().await?;
-        // The events that end these states may have been missed.
+        // While there was no subscription, the event that ends a container's stop may have been missed.
         self.stopping.clear();
         let mut pause = SETTLE_TIME;
         loop {

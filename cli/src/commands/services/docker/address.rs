@@ -1,7 +1,8 @@
 //! The address at which clients reach a container.
 //!
-//! An address in a bridge is valid only on its own host, and other hosts have the same. It is registered only
-//! if it was asked for, or if nothing says that clients are elsewhere.
+//! An address in one of Docker's bridge networks is valid only on its own host, and other hosts use the same
+//! addresses. It is registered only if it was asked for, or if nothing says that clients are elsewhere. An
+//! *overlay* here is a Docker network that spans hosts, and not the network between the nodes.
 
 use super::engine::Container;
 use errors::key_text;
@@ -61,6 +62,7 @@ impl Site {
                 addresses.retain(|name, _| is_overlay(name) == Some(true));
             }
             None => {
+                // Swarm's ingress network only carries published ports.
                 addresses.retain(|name, _| *name != "ingress");
                 let host_ip = match self.host {
                     Host::Alone => return only(&addresses, None, port),

@@ -281,6 +281,7 @@ impl Container {
         }
         let bindings = self.ports.iter().flatten().filter(|p| p.private_port == port && p.public_port != 0);
         let ranked = bindings.filter_map(|binding| {
+            // A binding to all addresses, or to an empty one, is reached at the host's address.
             let ip = match binding.ip.parse::<IpAddr>() {
                 Ok(ip) if ip.is_unspecified() => host_ip.filter(|host| host.is_ipv4() == ip.is_ipv4())?,
                 Ok(ip) if ip.is_loopback() && Some(ip) != host_ip => return None,

@@ -1,8 +1,8 @@
-//! Keeps a changing set of entries in the ring, all on one lease.
+//! Keeps a changing set of *entries*, the keys that register containers, in one collection and on one lease.
 //!
 //! Invariants:
 //! 1. An entry that is deleted, altered or lost in an outage is restored, unless another lease has taken it.
-//! 2. An entry is deleted only while it is on one of these leases. Its address may by now belong to a
+//! 2. An entry is deleted only while it is on a lease of this process. Its address may by now belong to a
 //!    container on another host.
 //! 3. A lease that could not be renewed is revoked only after all entries have moved to a new one.
 
@@ -34,7 +34,8 @@ pub(super) struct Entries {
     lease: Option<Lease>,
     /// A lost lease to which entries may still be attached.
     superseded: Option<Lease>,
-    /// The keys that this process may have written, with the value if the entry needs no write.
+    /// The keys that this process may have written, each with the value that the ring is known to have.
+    /// `None` means that the value is uncertain, so the key is written again.
     written: BTreeMap<String, Option<Value>>,
     /// The wanted keys that the user may not write, which are already reported.
     denied: BTreeSet<String>,
