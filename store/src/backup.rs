@@ -1,6 +1,7 @@
 //! The entries and pages of a backup. `records::backup` produces them.
 //!
-//! A backup first pins each partition. The pinned state is read in pages of entries.
+//! A backup first pins each partition. The pinned state is read in pages of *backup entries*, which are keys,
+//! leases and quotas, and are unrelated to log entries.
 
 use crate::collection::{CollectionItem, CollectionQuota, LeaseId};
 use crate::key::Key;
@@ -161,7 +162,7 @@ impl BackupEntry {
         lease.is_for_ttl().then_some((collection, *lease, *ttl_s))
     }
 
-    /// The highest version or revision in it.
+    /// The highest version or revision in it, or 0 if it has none.
     pub fn version(&self) -> Index {
         match self {
             BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => 0,

@@ -42,7 +42,7 @@ pub struct PartitionProgress {
     /// The index after which no entry has changed a client's key, lease or quota. A replica that came from a
     /// snapshot does not know the earlier changes, and reports at least the snapshot's index.
     pub changed: Index,
-    /// About the number of entries in a backup.
+    /// About the number of keys, leases and quotas that a full backup of the partition would have.
     pub entries: u64,
     /// Whether a backup is being restored into it, or was.
     pub restore: RestoreState,

@@ -4,8 +4,8 @@
 //! size. The submodules have its reads, transactions, leases and snapshots.
 //!
 //! Applying one log entry must not take long, so two kinds of work are deferred: a large deletion stores its
-//! tombstones later, and compacted history is freed later. For that, log entries first purge the compacted
-//! revisions. The replica does deferred work in bounded slices, until the collection is settled.
+//! tombstones later (`deletion`), and compacted history is freed later (`purge`). The replica does deferred
+//! work in bounded slices, until the collection is settled.
 //!
 //! The collection's revision is the index of the log entry that last changed it. Earlier revisions stay
 //! readable until they are compacted, and so do their events, from which watches are served.
@@ -309,7 +309,7 @@ impl CollectionEdit {
 pub struct EditResult {
     /// The collection's revision after the edit. It is new only if a key changed.
     pub revision: Index,
-    /// The transaction's result, for [`CollectionEdit::Txn`].
+    /// The transaction's result, if the edit is a transaction.
     pub txn: Option<TxnResult>,
 }
 

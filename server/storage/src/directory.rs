@@ -1,4 +1,8 @@
-//! A locked data directory.
+//! A locked data directory, and the operations on its WAL as a whole: create, replay, set aside and replace.
+//! *Log* means the WAL here.
+//!
+//! A *safeguard* is an empty file which records that the node once had a protection, such as TLS, so that a
+//! later start without that protection can be refused.
 
 use crate::codec;
 use crate::disk::{Access, Disk, DiskLock};
@@ -37,6 +41,8 @@ impl DataDir {
         folder.create().map_err(|error| error.or_read_only(path))?;
         let dir = DataDir::lock(folder, true)?;
         let folder = &dir.folder;
+        // This only checks the permissions, so that a read-only segment is reported before anything is
+        // modified.
         for name in folder.list()?.segments().into_iter().map(segment_name) {
             folder.open(&name, Access::Write).map_err(|error| error.or_read_only(&path.join(&name)))?;
         }
@@ -53,8 +59,9 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Takes two locks. On NFS, the one on the directory holds only on this machine. The one on a file is
-    /// taken last, so that a directory which is refused does not get that file.
+    /// Takes two locks: one on the directory, and one on the file `lock`, because on NFS the first holds only
+    /// on this machine. The second is taken last, so that a directory which is refused does not get that
+    /// file.
     fn lock(folder: Folder, is_writable: bool) -> Result<DataDir, Error> {
         let path = folder.path.clone();
         let local_lock = match folder.disk.lock(&path) {
@@ -166,8 +173,8 @@ impl DataDir {
         self.scan_with(codec::decode, visit)
     }
 
-    /// Reads the log once to find the streams that a replay or a scan has to load. It leaves damage for those
-    /// to report.
+    /// Reads the log once to find the streams that a replay or a scan has to load. It ignores damage, which
+    /// that replay or scan will report.
     pub fn needed_streams(&self, mut on_progress: impl FnMut(Progress)) -> Result<NeededStreams, Error> {
         let mut needed = NeededStreams::default();
         self.scan_with(codec::decode_outline, |found| {
@@ -229,6 +236,7 @@ impl DataDir {
         let written = staging
             .create(node, segment_bytes)
             .and_then(|mut wal| batches.into_iter().try_for_each(|batch| wal.append(&batch).map(drop)));
+        // An incomplete copy is useless, and would keep the disk full.
         if written.as_ref().is_err_and(Error::is_out_of_space) {
             relocate::delete_log(&staging.folder)?;
         }

@@ -1,7 +1,7 @@
 //! How a batch is laid out in sectors.
 //!
-//! A frame is a header followed by the encoded batch, spread over whole sectors. Each sector starts with a
-//! stamp.
+//! A *frame* is a header followed by the encoded batch, spread over whole sectors. A *seal* is one sector
+//! that ends a segment. Each of these sectors starts with a *stamp*: two letters that tell its kind.
 //!
 //! Invariants:
 //! 1. A frame is written only over sectors that are durably zero, and shares no sector with another frame.
@@ -29,10 +29,13 @@ pub(crate) const FRAME_HEADER_BYTES: usize = 50;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub(crate) number: u64,
+    /// The number of the oldest batch that is still needed.
     pub(crate) retain_from: u64,
+    /// The size of all frames ever written, including this one.
     pub(crate) end_position: u64,
     pub(crate) records_bytes: u64,
     pub(crate) chunks_bytes: u64,
+    /// Covers only the record section. Each chunk's checksum is in the record that describes the chunk.
     pub(crate) records_checksum: u32,
 }
 
@@ -158,8 +161,8 @@ impl<'a> FrameReader<'a> {
         self.bytes(offset).map(classify)
     }
 
-    /// The data of a frame from `offset` to the end of its sector, or `bytes_max` of it. Moves `offset`
-    /// behind that data.
+    /// The data of a frame from `offset` to the end of its sector, without the stamp, and at most `bytes_max`
+    /// long. Advances `offset` past that data.
     pub(crate) fn data(&mut self, offset: &mut u64, bytes_max: u64) -> Result<&[u8], Error> {
         let sector = *offset - *offset % SECTOR;
         let start = to_usize(*offset - sector).max(STAMP_BYTES);

@@ -45,9 +45,10 @@ impl Listing {
         })
     }
 
-    /// An entry that shows that the directory belongs to another program, unless it has a valid identity
-    /// file.
+    /// An entry which suggests that the directory belongs to another program. It may be `identity`, so the
+    /// caller has to check whether that file is ours.
     pub(crate) fn foreign_entry(&self) -> Option<&OsString> {
+        // A segment or a move in progress proves that the directory is ours, whatever else it holds.
         if self.has(SET_ASIDE_PENDING) || self.has(RECOVERED_MOVING) || !self.segments().is_empty() {
             return None;
         }

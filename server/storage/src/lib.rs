@@ -1,4 +1,5 @@
-//! The data directory of a durable node: its identity and its write-ahead log (WAL).
+//! The data directory of a durable node: its identity and its write-ahead log (WAL). In this crate, *log*
+//! means the WAL, which is a sequence of files called *segments*.
 //!
 //! [`DataDir`] locks and replays a directory, and [`Wal`] appends the core's batches to it. All IO blocks and
 //! goes through the [`Disk`] trait. There is no thread and no clock, so the simulator runs this code on a

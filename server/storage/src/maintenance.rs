@@ -1,9 +1,13 @@
-//! Deletes obsolete segments and prepares the next one, off the commit path.
+//! Deletes obsolete segments of the WAL and prepares the next one, so that the writer need not wait for
+//! either. It also holds the state that the writer shares with the scrubber, the background check for damage.
+//!
+//! The *active* segment is being written, the *sealed* ones precede it, and the *spare* one is allocated to
+//! follow it. A sealed segment is *obsolete* once all its batches are older than `retain_from`.
 //!
 //! Invariants:
 //! 1. Segments are deleted oldest first, each durably before the next, so a crash leaves no gap.
 //! 2. No IO happens under the mutex that the writer takes.
-//! 3. The next segment is allocated as early as possible. It is the space that other programs cannot take.
+//! 3. The spare segment is allocated as early as possible, because other programs cannot take its space.
 
 use crate::disk::DiskLock;
 use crate::error::Error;
@@ -35,13 +39,15 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     sealed: VecDeque<Segment>,
+    /// The number of the oldest batch that is still needed.
     retain_from: u64,
     /// While this is true, the spare file belongs to the writer.
     has_spare: bool,
     /// Whether the last attempt to allocate the spare file found no space.
     is_spare_refused: bool,
+    /// Whether an IO error other than a lack of space has occurred. Nothing is written after that.
     is_poisoned: bool,
-    /// The active segment, and the end of its synced frames.
+    /// The number of the active segment, and the offset at which its synced frames end.
     synced: (u64, u64),
     /// The newest segment in which the scrubber has found damage, until it is deleted.
     damaged_segment: Option<u64>,
@@ -134,7 +140,7 @@ impl Maintenance {
         self.0.state.lock().synced = (segment, offset);
     }
 
-    /// The active segment, and the end of its synced frames.
+    /// The number of the active segment, and the offset at which its synced frames end.
     pub(crate) fn synced(&self) -> (u64, u64) {
         self.0.state.lock().synced
     }

@@ -131,7 +131,7 @@ impl MemoryDisk {
         })))
     }
 
-    /// An independent copy, with all writes that are pending now on disk.
+    /// An independent copy, on which all writes that are still unsynced here have reached the disk.
     pub fn fork(&self) -> MemoryDisk {
         let state = State { syncs_until_failure: None, ..self.0.lock().clone() };
         let copy = MemoryDisk(Arc::new(Mutex::new(state)));
@@ -188,8 +188,9 @@ impl MemoryDisk {
         self.0.lock().is_copy_on_write = true;
     }
 
-    /// Among the modifying operations with these numbers, those that create, extend, write, sync or rename a
-    /// file find no space. A write then ends halfway, and a sync fails as in [`MemoryDisk::fail_sync_after`].
+    /// Makes the modifying operations with these numbers find no space, if they create, extend, write, sync
+    /// or rename a file. They are numbered from 0, as `operations` counts them. A write then ends halfway,
+    /// and a sync fails as in [`MemoryDisk::fail_sync_after`].
     pub fn refuse_space(&self, operations: Range<u64>) {
         self.0.lock().without_space = operations;
     }
@@ -253,6 +254,7 @@ impl MemoryDisk {
         if state.has_crashed { Err(crashed()) } else { Ok(state) }
     }
 
+    /// Counts a modifying operation, or fails if the planned crash is due.
     fn modify(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.read()?;
         state.check_writable()?;
@@ -277,6 +279,7 @@ impl Disk for MemoryDisk {
             state.volume.files.insert(inode, FileData::default());
         }
         let inode = state.volume.resolve(path)?;
+        // Fails if the path names a directory.
         state.volume.file(inode)?;
         Ok(Box::new(MemoryFile { disk: self.clone(), inode, access, process: state.process }))
     }

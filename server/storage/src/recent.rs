@@ -1,4 +1,5 @@
-//! Finds a node's latest state near the end of its log, long before a replay gets there.
+//! Finds the latest node record near the end of the WAL, for callers that cannot wait for a whole replay. The
+//! result is only a hint, so errors and damage just end the search in a segment.
 
 use crate::codec::decode_outline;
 use crate::disk::Access;
@@ -9,7 +10,8 @@ use crate::names::segment_name;
 use crate::to_usize;
 use messages::storage::{NodeRecord, WalRecord};
 
-/// A node with durable peers stores its state about once a second while the ring takes writes.
+/// How many of the newest segments are searched. A few suffice, because a node with durable peers stores its
+/// record about once a second while the ring takes writes.
 const SEGMENTS_MAX: usize = 32;
 
 pub(crate) fn node_record(folder: &Folder) -> Option<NodeRecord> {

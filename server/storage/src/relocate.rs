@@ -1,8 +1,13 @@
-//! Creates, deletes and moves whole logs.
+//! Creates, deletes and moves a whole WAL, called *log* here.
+//!
+//! `kvnode data recover` installs a new log by way of three folder names. The log is written in
+//! `recovered.tmp`, which is renamed to `recovered.complete` to commit. After the old log is set aside, the
+//! folder becomes `recovered.moving`, and its files move into the data directory.
 //!
 //! Invariants:
-//! 1. Each operation commits with one durable name. After a crash, the directory holds the old log, or a
-//!    state from which the operation is finished. It never holds a part of a log under an identity file.
+//! 1. Each operation commits by durably creating or changing one name. After a crash, the directory holds the
+//!    old log, or a state from which the operation is finished. It never holds a part of a log under an
+//!    identity file.
 //! 2. A step that acts on such a name syncs the directory first, because a killed process may not have.
 
 use crate::error::{Error, IoContext};
@@ -31,6 +36,7 @@ pub(crate) fn create_log(folder: &Folder, node: NodeId, segment_bytes: u64) -> R
     folder.sync()
 }
 
+/// Deletes the log, or what a crash has left of one. Renaming the identity file commits the deletion.
 pub(crate) fn delete_log(folder: &Folder) -> Result<(), Error> {
     let listing = folder.list()?;
     if listing.has(IDENTITY) {
@@ -81,13 +87,15 @@ pub(crate) fn is_interrupted(listing: &Listing) -> bool {
     [SET_ASIDE_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING].iter().any(|name| listing.has(name))
 }
 
-/// Finishes a set-aside or an installation that has been committed.
+/// Finishes a set-aside or an installation that has been committed. Returns the path of the old log, if this
+/// call has set it aside.
 pub(crate) fn finish_interrupted(folder: &Folder) -> Result<Option<PathBuf>, Error> {
     let listing = folder.list()?;
     if !is_interrupted(&listing) {
         return Ok(None);
     }
     folder.sync()?;
+    // Once the recovered log is being moved, the old one is gone, and the files here belong to the new one.
     let old = if listing.has(RECOVERED_MOVING) { None } else { set_aside(folder)? };
     if listing.has(RECOVERED_COMPLETE) {
         folder.rename(RECOVERED_COMPLETE, RECOVERED_MOVING)?;

@@ -1,10 +1,15 @@
-//! Reads a log, and tells a torn tail from damage.
+//! Reads the WAL, and tells a torn tail from damage.
+//!
+//! A *torn tail* is a last write that a power cut has interrupted. It was never acknowledged, so it may be
+//! dropped. Frames are written over zeros, so a torn one has a sector of zeros. `frame` describes frames and
+//! seals.
 //!
 //! Invariants:
-//! 1. A frame is written only after all earlier frames are synced, so any later frame proves that a bad one
-//!    is damaged.
+//! 1. A frame is written only after all earlier frames are synced. So a bad frame that another frame follows
+//!    is damaged, not torn.
 //! 2. A segment is durable before its predecessor is sealed, and gets batches only after that seal is synced.
-//!    So a seal proves that a segment is missing, and a batch proves that a seal is.
+//!    So a seal proves that the next segment existed, and a batch proves that the previous segment was
+//!    sealed.
 
 use crate::codec::{DecodeError, DecodedBatch};
 use crate::disk::Access;
@@ -89,10 +94,10 @@ pub(crate) struct LogState {
     /// Where the next frame goes in the active segment.
     pub(crate) offset: u64,
     pub(crate) last_header: BatchHeader,
-    /// The unused space after the seals.
+    /// The sum of the unused space after the seals of all segments that were read.
     pub(crate) skipped_bytes: u64,
-    /// The segment and the extent of the last batch or seal. `None` if it has a zero sector but is proved
-    /// synced.
+    /// The segment and the extent of the last batch or seal, which the writer writes again. `None` if there
+    /// is none, or if it has a zero sector although later data proves that it was synced.
     pub(crate) last_frame: Option<(u64, Range<u64>)>,
     /// An empty segment after the active one, left by a crash before the seal.
     pub(crate) unused_segment: Option<u64>,
@@ -111,7 +116,7 @@ enum End {
     Sealed,
     /// The log ends at this offset, unless a later segment proves otherwise.
     Open(u64),
-    /// In damage that has been reported.
+    /// It ends in damage, which has been reported.
     Damaged,
 }
 
@@ -186,6 +191,7 @@ impl<'a> Scanner<'a> {
             self.report.segments += 1;
             self.report.bytes = self.report.bytes.saturating_add(size);
         }
+        // How the previous segment has ended. The initial value causes no check of the first segment.
         let mut end = End::Damaged;
         for &number in &numbers {
             let previous = self.state.active;
@@ -196,6 +202,8 @@ impl<'a> Scanner<'a> {
             let bytes = file.size()?;
             self.check_header(&file, number, bytes)?;
             let mut reader = FrameReader::new(&file, bytes);
+            // The previous segment has no seal. That is legitimate only after a crash between creating this
+            // segment and writing the seal, in which case this one is the last and is empty.
             if let End::Open(offset) = end {
                 let is_torn = self.report.torn_tail.take().is_some();
                 if number == last && !is_torn && reader.find(SECTOR, |s| s != Sector::Zero)?.is_none() {
@@ -214,8 +222,8 @@ impl<'a> Scanner<'a> {
             End::Open(offset) => self.state.offset = offset,
             End::Damaged => {}
         }
-        // The segment of the last batch is never deleted, so a log without batches still has its first
-        // segment.
+        // The log must start no later than the oldest batch that is still needed. The segment of the last
+        // batch is never deleted, so a log without batches must still have segment 1.
         let needed_from = self.state.last_header.retain_from.max(1);
         if self.is_start_damaged || self.first_batch.map_or(first <= 1, |batch| batch <= needed_from) {
             Ok(())
@@ -256,6 +264,7 @@ impl<'a> Scanner<'a> {
                 let next = offset + header.frame_bytes();
                 let (body, has_zero_sector) = reader.body(offset, &header)?;
                 let is_written = |sector| starts_frame(sector) || sector == Sector::Continuation;
+                // The frame is torn if a sector of it is unwritten and nothing was written after it.
                 if has_zero_sector && reader.find(next, is_written)?.is_none() {
                     self.report.torn_tail = Some(self.location(segment, offset));
                     return Ok(End::Open(offset));
@@ -265,6 +274,9 @@ impl<'a> Scanner<'a> {
                 offset = next;
                 continue;
             }
+            // No valid frame starts here. If this sector is zero and no frame follows, the log ends here, and
+            // any written sectors are from a torn frame whose first sector was lost. Anything else is damage,
+            // and the scan continues at the next frame.
             let written = reader.find(offset, |sector| sector != Sector::Zero)?;
             let next =
                 written.map_or(Ok(None), |found| reader.find(found.max(offset + SECTOR), starts_frame))?;
@@ -276,7 +288,7 @@ impl<'a> Scanner<'a> {
             let Some(next) = next else { return Ok(End::Damaged) };
             offset = next;
         }
-        // The writer keeps the last sector for the seal.
+        // The writer keeps the last sector for the seal, so batches never reach the end of an intact file.
         if !self.follows_damage {
             self.damage(segment, offset, DamageKind::WrongSize)?;
         }

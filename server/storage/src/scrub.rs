@@ -1,4 +1,4 @@
-//! Reads the log of a running node again, to find damage while memory still has the data.
+//! The scrubber: reads the WAL of a running node again, to find damage while memory still has the data.
 //!
 //! Invariants:
 //! 1. Only synced frames are checked. They never change, so a concurrent append is not mistaken for damage.
@@ -55,7 +55,8 @@ impl Scrubber {
         let mut is_running = true;
         for number in (1..=active).rev().take_while(|number| self.maintenance.is_needed(*number)) {
             let Some(file) = self.open(&segment_name(number)) else { continue };
-            // An open file would keep its space after it is deleted.
+            // The check of a segment ends as soon as it is obsolete, because an open file would keep its
+            // space after it is deleted.
             let mut proceeds = |bytes| {
                 is_running = pace(bytes);
                 is_running && self.maintenance.is_needed(number)
@@ -81,7 +82,8 @@ impl Scrubber {
         Ok(self.folder.list()?.set_aside_count())
     }
 
-    /// A failure to open a file, as for lack of descriptors, says nothing about its contents.
+    /// Opens a file so that reads reach the device. `None` if that fails, which is not reported as damage: a
+    /// cause such as a lack of descriptors says nothing about the contents.
     fn open(&self, name: &str) -> Option<OpenFile> {
         self.folder.open(name, Access::Read).ok().inspect(|open| open.file.evict_cached())
     }
@@ -125,6 +127,7 @@ struct CheckedPart {
 
 struct SegmentCheck<'a> {
     reader: FrameReader<'a>,
+    /// Gets the number of bytes read since its last call, and returns false to cancel the check.
     proceeds: &'a mut dyn FnMut(u64) -> bool,
     /// The start of the current frame.
     frame: u64,
@@ -160,6 +163,8 @@ impl SegmentCheck<'_> {
         self.offset = self.frame + to_u64(FRAME_HEADER_BYTES);
         let mut records = CheckedPart { left_bytes: header.records_bytes, hasher: Hasher::new() };
         let (mut chunks, mut undescribed_bytes) = (Vec::new(), header.chunks_bytes);
+        // The chunks' sizes and checksums are in the records. So records are parsed until they account for
+        // the whole chunk section, and the remaining ones are only hashed.
         while undescribed_bytes > 0 {
             if let Some((bytes, checksum)) = self.record(&mut records)? {
                 undescribed_bytes = undescribed_bytes.checked_sub(bytes).ok_or(Interruption::Corrupt)?;
@@ -174,6 +179,7 @@ impl SegmentCheck<'_> {
 
     /// Reads one record, and returns the size and the checksum of its chunk if it has one.
     fn record(&mut self, records: &mut CheckedPart) -> Result<Option<(u64, u32)>, Interruption> {
+        // The record starts with its length as a protobuf varint.
         let (mut length, mut byte) = (0, 0);
         for shift in (0..u64::BITS).step_by(7) {
             self.read(records, 1, &mut |data| byte = data[0])?;
@@ -182,6 +188,7 @@ impl SegmentCheck<'_> {
                 break;
             }
         }
+        // A longer record describes no chunk, so it need not be buffered (invariant 2).
         if length > CHUNK_RECORD_BYTES_MAX {
             return self.read(records, length, &mut |_| ()).map(|()| None);
         }
@@ -190,6 +197,7 @@ impl SegmentCheck<'_> {
         Ok(described_chunk(&record))
     }
 
+    /// Reads the rest of a part, and verifies its checksum.
     fn finish(&mut self, mut part: CheckedPart, checksum: u32) -> Result<(), Interruption> {
         let bytes = part.left_bytes;
         self.read(&mut part, bytes, &mut |_| ())?;

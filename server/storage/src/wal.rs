@@ -1,4 +1,7 @@
-//! Appends batches to the log.
+//! Appends batches to the WAL.
+//!
+//! Each batch is written as one frame into the *active* segment. When a frame does not fit, that segment is
+//! *sealed*, and the WAL continues in the *spare* segment, which `maintenance` has allocated in advance.
 //!
 //! Invariants:
 //! 1. At most one frame is unsynced.
@@ -69,10 +72,10 @@ pub struct Wal {
     /// Where the next frame goes in `file`.
     offset: u64,
     last_header: BatchHeader,
-    /// The unused space after the seals.
+    /// The sum of the unused space after the seals. It counts towards positions, see [`Wal::sync`].
     skipped_bytes: u64,
     has_unsynced_batch: bool,
-    /// The frame that has found no space.
+    /// The frame whose write has found no space, and which must be the next one written (invariant 4).
     refused: Option<BatchHeader>,
     /// The next segment and its file, from when it has its name until the active one is sealed.
     next: Option<(Segment, OpenFile)>,
@@ -122,8 +125,8 @@ impl Wal {
         assert!(!self.has_unsynced_batch, "the previous batch is not synced");
         assert_eq!(batch.number.checked_sub(1), Some(self.last_header.number), "batch numbers have a gap");
         let result = match self.write_frame(batch) {
-            // On a copy-on-write file system even an allocated sector needs space. The spare segment holds
-            // some for that.
+            // On a copy-on-write file system, even a write to an allocated sector needs space. Deleting the
+            // spare segment frees some.
             Err(Error::Full { .. }) if self.maintenance.has_spare() => {
                 self.release_spare().and_then(|()| self.write_frame(batch))
             }
@@ -161,14 +164,15 @@ impl Wal {
     }
 
     /// Acts on what the scrubber has found: writes a damaged identity file again, and seals a damaged active
-    /// segment. Returns the last batch that has to become obsolete, after which maintenance deletes the
-    /// damaged segments.
+    /// segment. Returns the last batch that has to become obsolete before maintenance can delete the damaged
+    /// segments, or `None` if no sealed segment has to go.
     ///
-    /// Call it between appends while [`Maintenance::is_damaged`] holds. What finds no space is left for a
-    /// later call.
+    /// Call it between appends while [`Maintenance::is_damaged`] holds. A step that finds no space is left
+    /// for a later call.
     pub fn abandon_damaged(&mut self) -> Result<Option<u64>, Error> {
         self.maintenance.check_not_poisoned()?;
-        // A failure here loses no batch, and ending the process would lose the memory that is still good.
+        // An error is ignored: it loses no batch, and ending the process would lose the intact data in
+        // memory.
         if self.maintenance.is_identity_damaged() && self.rewrite_identity().is_ok() {
             self.maintenance.set_identity_damaged(false);
         }
@@ -225,7 +229,8 @@ impl Wal {
         Ok(if is_limited { 0 } else { reported })
     }
 
-    /// What `free_bytes` leave beyond the next two segments, counting a preallocated one.
+    /// How far the log can grow with `free_bytes` on the file system. Space for two further segments is kept
+    /// in reserve, and the spare segment counts as one of them.
     pub fn space(&self, free_bytes: u64) -> WalSpace {
         let unallocated_segments = if self.maintenance.has_spare() { 1 } else { 2 };
         let left_bytes = free_bytes.checked_sub(unallocated_segments * self.maintenance.segment_bytes());
@@ -236,6 +241,7 @@ impl Wal {
     }
 
     fn update_maintenance(&self) {
+        // The last batch is always kept, because a restart continues from its header.
         let retain_from = self.last_header.retain_from.min(self.last_header.number);
         self.maintenance.set_retain_from(retain_from);
         self.maintenance.set_synced(self.active.number, self.offset);
@@ -258,8 +264,8 @@ impl Wal {
             self.refused.replace(header).is_none_or(|refused| refused == header),
             "a refused batch has changed"
         );
-        // The seal of a damaged segment may have found no space, and its successor may be too small for this
-        // frame.
+        // This is a loop because `next` may be left from a seal that found no space, and may be too small for
+        // this frame.
         while self.next.is_some() || self.offset + frame_bytes + SECTOR > self.active.bytes {
             self.start_segment(frame_bytes + SEGMENT_OVERHEAD_BYTES)?;
         }
@@ -275,8 +281,8 @@ impl Wal {
         Ok(())
     }
 
-    /// The preallocated segment, if there is one. It holds nothing, so a job that deletes temporary files
-    /// does no harm.
+    /// The spare segment, if there is one. A missing file is no error: it held no data, and a job that
+    /// deletes temporary files may have removed it.
     fn open_spare(&self) -> Result<Option<OpenFile>, Error> {
         if !self.maintenance.has_spare() {
             return Ok(None);

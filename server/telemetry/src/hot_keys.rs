@@ -1,8 +1,9 @@
 //! Tracks the keys that this node's clients use most, and those on which writes conflict, plain or in a
 //! collection.
 //!
-//! The first operations of an interval are all counted. Later ones are sampled and weighted, so the cost on a
-//! busy node is negligible. Counts decay exponentially, so keys that are no longer hot disappear.
+//! An *interval* is the time between two samples of the node's metrics. The first operations of an interval
+//! are all counted. Later ones are sampled and weighted, so the cost on a busy node is negligible. Counts
+//! decay exponentially, so keys that are no longer hot disappear.
 //!
 //! Invariants:
 //! 1. At most `KEYS_MAX` keys are tracked, however many are used.
@@ -42,7 +43,7 @@ struct Count {
     conflicts: f64,
 }
 
-/// A key, after the name of its collection unless it is a plain key.
+/// The name of a collection, or `None` for a plain key, and the key.
 type QualifiedKey = (Option<Key>, Key);
 
 /// The reported estimates for one key.
@@ -92,8 +93,8 @@ impl HotKeys {
             c.conflicts += more.conflicts;
             return;
         }
-        // A first sample proves only one operation. Otherwise a bulk load would show keys that it wrote once
-        // as hot.
+        // A sample of weight 17 proves only one operation on a new key, so the other 16 are doubtful.
+        // Otherwise a bulk load would show keys that it wrote once as hot.
         let mut count = Count { doubtful_operations: (more.operations - 1.0).max(0.0), ..more };
         if all.len() >= KEYS_MAX {
             let weight = |c: &Count| c.operations + c.conflicts;

@@ -43,13 +43,13 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, Worke
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(BUFFERED_LINES_MAX).finish(std::io::stderr());
     let is_shown = move |m: &Metadata<'_>| !is_terminal || !HIDDEN_IN_TERMINAL.contains(&m.target());
-    // The macros compare their level with this one first. With a higher one, each of h2's many traces would
-    // cost a further check.
+    // The log macros first compare their level with this global maximum. If it were higher than the filter
+    // needs, each of the many trace lines of the `h2` crate would cost a further check.
     let level_max = Layer::<Registry>::max_level_hint(&filter).unwrap_or(LevelFilter::TRACE);
     let builder = tracing_subscriber::fmt()
         .with_max_level(level_max)
         .with_writer(writer.with_filter(is_shown))
-        // Internal errors are printed to standard error, which ends the process if that write fails.
+        // The library would print its internal errors to standard error, and end the process if that failed.
         .log_internal_errors(false)
         .with_ansi(is_terminal)
         .with_target(false);

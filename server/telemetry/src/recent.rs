@@ -58,10 +58,13 @@ struct RemoteReport {
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// This node's transactions, oldest first, each with its end time.
     own: VecDeque<(Moment, RecentTransaction)>,
+    /// The number of this node's latest transaction.
     last: u64,
     /// Remote transactions by node id and number, each with its end time and the node's address.
     others: BTreeMap<(String, u64), (Moment, String, RecentTransaction)>,
+    /// By node id.
     reports: BTreeMap<String, RemoteReport>,
 }
 
@@ -90,7 +93,8 @@ impl RecentActivity {
         inner.own.push_back((now, transaction));
     }
 
-    /// This node's report, with its latest transactions after a timestamp of its clock and their ages.
+    /// This node's report. It has the latest transactions that ended after `after_ms` by this node's clock,
+    /// each with its age.
     pub fn report(&self, after_ms: u64, watchers: Watchers, may_see: NameFilter<'_>) -> ActivityReport {
         let (mut hot_keys, mut by_collection, mut in_collections) =
             (Vec::new(), BTreeMap::<_, Vec<_>>::new(), 0);
@@ -143,6 +147,7 @@ impl RecentActivity {
     /// The transactions of all nodes, newest first, their hot keys and their watchers. `me` and `watchers`
     /// are this node's.
     pub fn json(&self, me: &Node, watchers: Watchers, may_see: NameFilter<'_>) -> Json {
+        // This report needs no transactions, because they are taken from `inner` below.
         let own_report = self.report(u64::MAX, watchers, may_see);
         let inner = self.inner.lock();
         let own = inner.own.iter().map(|(ended, t)| (*ended, me.id.as_str(), me.overlay_address.as_str(), t));
@@ -168,6 +173,7 @@ impl RecentActivity {
 
 /// Sums the nodes' reports per key, and returns the hottest keys. Each report comes with its node's address.
 fn hottest(reports: &[(&str, &ActivityReport)], may_see: NameFilter<'_>) -> Json {
+    // For each key: its operations per second, its conflicts, and the nodes that have reported it.
     let mut by_key: BTreeMap<_, (f64, f64, Vec<&str>)> = BTreeMap::new();
     for (address, report) in reports {
         let plain = report.hot_keys.iter().filter(|k| may_see(Name::key(&k.key))).map(|k| (None, k));

@@ -133,6 +133,7 @@ impl MetricsHistory {
     /// Adds samples of a node, each with the local time at which it was taken.
     pub fn add(&self, node: &Node, samples: impl IntoIterator<Item = (Moment, Sample)>) {
         let mut all = self.samples.lock();
+        // The map has room for this node and `NODES_MAX` others.
         if !all.contains_key(&node.id) && all.len() > NODES_MAX {
             return;
         }
@@ -145,7 +146,7 @@ impl MetricsHistory {
         all.retain(|_, n| n.latest_since(since).is_some());
     }
 
-    /// The timestamp of a node's latest sample, by that node's clock.
+    /// The timestamp of a node's latest sample, by that node's clock, or 0 if it has none.
     pub fn last_timestamp_ms(&self, node: &str) -> u64 {
         self.samples.lock().get(node).and_then(|n| n.samples.back()).map_or(0, |(_, s)| s.at_milliseconds)
     }
@@ -193,6 +194,7 @@ impl MetricsHistory {
             .filter(|taken| *taken > reporting_since)
             .min()
             .map_or(u64::MAX, |at| at.monotonic_ms() / span);
+        // The buckets by their start in monotonic milliseconds. A *step* is the number of a bucket.
         let mut steps: BTreeMap<u64, TimeBucket> = BTreeMap::new();
         for n in chosen() {
             let mut last: Option<(u64, &Sample)> = None;
@@ -201,7 +203,9 @@ impl MetricsHistory {
                 if step > last_step {
                     continue;
                 }
-                // Two samples in one bucket count once. A single skipped bucket repeats the sample before it.
+                // A node's samples do not fall evenly into buckets, which must not show as peaks and dips. So
+                // only its first sample in a bucket counts, and a single bucket without one repeats the
+                // sample before.
                 if let Some((before, previous)) = last {
                     let from = if step - before.min(step) == 2 { before + 1 } else { step };
                     if from < step {
@@ -227,8 +231,11 @@ struct TimeBucket {
     rates: Rates,
     keys: u64,
     bytes: u64,
+    /// Like `cores_used` and `disk_bytes`, this is `None` if no sample has reported its node's resources.
     data_bytes: Option<u64>,
+    /// Bytes per second to peers.
     sent: f64,
+    /// The lowest number of tolerated failures that a node has reported.
     tolerated: Option<u32>,
     cores_used: Option<f64>,
     disk_bytes: Option<u64>,

@@ -2,6 +2,8 @@
 //!
 //! The gateway's event loop starts a trace or continues the client's. The core propagates it to leaders and
 //! members, whose event loops add their spans. Finished spans pass through a bounded queue to the exporter.
+//! *Span* has OpenTelemetry's meaning here: one timed step of a trace. The span in which a leader serves an
+//! attempt is named `home`.
 //!
 //! Invariants:
 //! 1. Tracing is off unless a collector is configured. While off, nothing is inspected, stored or sent for
@@ -166,6 +168,7 @@ impl Tracer {
             Some(p) if !p.is_sampled => return None,
             Some(p) => (p.trace.id, Some(p.trace.span)),
             None if self.rng.next_u64() > self.threshold => return None,
+            // A trace id of all zeros is invalid.
             None => ([self.rng.next_u64().max(1), self.rng.next_u64()], None),
         };
         let trace = Trace { id, span: self.new_span_id() };

@@ -21,10 +21,11 @@ const UPDATED_BYTES_MAX: usize = 4 << 20;
 /// The prediction for one edit.
 struct Forecast<'a> {
     collection: &'a Collection,
-    /// The keys whose present state it has used.
+    /// The keys on whose present state the prediction depends.
     keys: BTreeSet<Key>,
-    /// The leases that a put of any branch names.
+    /// The leases that a put of any branch names. They may get a key, so none of them is taken to end.
     named_leases: BTreeSet<LeaseId>,
+    /// What is left of the two limits on work. The methods return `None` once either is used up.
     deleted_keys_left: usize,
     updated_bytes_left: usize,
 }
@@ -48,6 +49,7 @@ fn stored_bytes(key: &Key, version: VersionRef<'_>) -> usize {
 
 impl Collection {
     /// If the edit adds no more bytes than it frees, returns the keys on whose present state that depends.
+    /// Returns `None` if it may grow, or is no transaction.
     pub fn keys_if_not_growing(&self, edit: &CollectionEdit) -> Option<BTreeSet<Key>> {
         let txn = edit.txn()?;
         let mut forecast = Forecast {
@@ -59,7 +61,7 @@ impl Collection {
         };
         forecast.name_leases(txn);
         let lease_bytes = KEY_BYTES * edit.granted_leases().count();
-        // Only a put grants a lease, so a branch without one adds nothing.
+        // A branch that only reads and deletes adds nothing, not even a lease, because only a put grants one.
         let may_put = |ops: &&Vec<Op>| ops.iter().any(|op| !matches!(op, Op::Range(_) | Op::Delete { .. }));
         for ops in [&txn.success, &txn.failure].into_iter().filter(may_put) {
             if forecast.branch_growth(ops, lease_bytes)? > 0 {
@@ -101,7 +103,7 @@ impl Forecast<'_> {
     /// An upper bound of what a branch adds, together with `lease_bytes` for its new leases.
     fn branch_growth(&mut self, ops: &[Op], lease_bytes: usize) -> Option<usize> {
         let collection = self.collection;
-        // The keys that each lease loses.
+        // The number of keys that each lease loses.
         let mut losses = BTreeMap::<LeaseId, usize>::new();
         let mut balance = self.balance_of_writes(ops, &mut losses)?;
         balance.added += lease_bytes;
@@ -112,7 +114,8 @@ impl Forecast<'_> {
                 && collection.lease_key_count(id) == lost;
             balance.freed += if ends { KEY_BYTES } else { 0 };
         }
-        // Deleted ranges may overlap. They are visited only until they have paid for the writes.
+        // Deleted ranges are visited only until they free as much as the writes add. They may overlap, so
+        // `deleted` keeps a key from counting twice.
         let mut deleted = BTreeSet::new();
         for op in ops {
             let Op::Delete { span, .. } = op else { continue };

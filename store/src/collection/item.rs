@@ -25,7 +25,7 @@ impl LeaseId {
 
     /// The name of the lock that `key` holds or waits for, if it is a lock key of this lease. As in etcd's
     /// lock recipe, such a key is `NAME/LEASE` with the lease ID in hex: for the lease 255, `jobs/ff` gives
-    /// `jobs`.
+    /// `jobs`. A negative ID matches only in two's complement, not with the minus sign that etcd writes.
     pub fn lock_name(self, key: &[u8]) -> Option<&str> {
         if self == LeaseId::NONE {
             return None;

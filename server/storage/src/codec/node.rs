@@ -166,6 +166,7 @@ fn decode_member(member: &schema::Member) -> Result<MemberInfo, DecodeError> {
         is_full: member.is_full,
         scheduling_delay_ms: narrow(member.scheduling_delay_ms, "scheduling delay")?,
         packet_bytes_max: narrow(member.packet_bytes_max, "packet size")?,
+        // The remaining fields, except for the profile, are not stored.
         health: None,
         leadership: None,
         layout: None,

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-/// The tags of the fields that lead from a record to an entry's payload. Each is the last of its message.
+/// The tags of the nested fields that lead from a record to an entry's payload. The codec writes these fields
+/// by hand, each as the last of its message, so that it need not copy a large payload.
 pub(super) const LOG_TAG: u32 = 3;
 pub(super) const CHECKPOINT_TAG: u32 = 5;
 pub(super) const SHARED_CHECKPOINT_TAG: u32 = 9;
@@ -16,6 +17,7 @@ pub(super) const PAYLOAD_TAG: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
+    /// 0 for the kinds that concern no single partition.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
     #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 9")]
@@ -25,6 +27,7 @@ pub(super) struct Record {
     pub times: Option<Times>,
 }
 
+/// The wall-clock time at which a record was written, and the `TtlAges` at that time.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Times {
     #[prost(uint64, tag = "1")]
@@ -42,8 +45,8 @@ pub(super) struct Times {
     pub renewed_ms: u64,
 }
 
-/// A [`Record`] of which only the kinds that make up most of a log are recognised, and their contents
-/// skipped.
+/// A view of a [`Record`] that only tells whether it is a log update or a chunk, without decoding either.
+/// Those two kinds make up most of a WAL.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct BulkRecord {
     #[prost(bytes = "bytes", optional, tag = "3")]
@@ -156,6 +159,7 @@ pub(super) struct NodeRef {
     pub addr: String,
 }
 
+/// The two halves of a 128-bit position on the hash ring.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Position {
     #[prost(fixed64, tag = "1")]
@@ -237,6 +241,7 @@ pub(super) struct StoredLayout {
     pub version: u64,
     #[prost(uint32, tag = "2")]
     pub copies: u32,
+    /// 0 scattered, 1 successors.
     #[prost(uint32, tag = "3")]
     pub rule: u32,
 }

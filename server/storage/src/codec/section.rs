@@ -8,11 +8,12 @@ use serde::Serialize;
 pub(crate) type Writer<'a> = &'a mut dyn FnMut(&[u8]);
 type Payload<'a> = Box<dyn Fn(Writer<'_>) + 'a>;
 
-/// A part of a batch.
+/// The record section of a batch, or one of its chunks.
 #[derive(Default)]
 pub(crate) struct Section<'a> {
+    /// All bytes except for the deferred payloads.
     pub(super) buffer: Vec<u8>,
-    /// The other payloads, each with its offset in `buffer`.
+    /// The payloads that are not buffered, each with the offset in `buffer` at which it belongs.
     deferred: Vec<(usize, Payload<'a>)>,
 }
 
@@ -30,6 +31,7 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// Passes all bytes to `write` in order, and encodes each deferred payload on the way.
     pub(crate) fn stream(&self, write: Writer<'_>) {
         let mut start = 0;
         for (end, payload) in &self.deferred {

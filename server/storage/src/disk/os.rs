@@ -29,12 +29,14 @@ impl OsDisk {
         OsDisk { owner: Owner::of(path) }
     }
 
+    /// Gives a file that root has created to the directory's user.
     fn hand_over(&self, file: &File) -> io::Result<()> {
         self.owner.map_or(Ok(()), |owner| owner.take(file))
     }
 }
 
-/// Options with which root follows no link that the directory's user has placed.
+/// Options that follow no symbolic link. Otherwise the directory's user could place one, and so make root
+/// give away a file elsewhere.
 fn without_links() -> fs::OpenOptions {
     let mut options = File::options();
     options.read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
@@ -100,6 +102,8 @@ impl Disk for OsDisk {
         if is_writing {
             file.try_lock()?;
             let metadata = file.metadata()?;
+            // Only a file that looks newly created is given away: it is root's, empty, and has no other hard
+            // link.
             if (metadata.uid(), metadata.len(), metadata.nlink()) == (0, 0, 1) {
                 self.hand_over(&file)?;
             }
@@ -139,7 +143,8 @@ impl DiskFile for OsFile {
         if size <= old_size || platform::preallocate(&self.0, size)? {
             return Ok(());
         }
-        // A full disk is tried many times a second, which must not write to it.
+        // The file system cannot preallocate, so zeros are written instead. The space is checked first,
+        // because on a full disk this call is repeated many times a second, and must not write each time.
         if free_bytes(&rustix::fs::fstatvfs(&self.0)?) < size - old_size {
             return Err(ErrorKind::StorageFull.into());
         }

@@ -35,7 +35,8 @@ impl Owner {
         match fchown(file, Some(self.user), Some(self.group)) {
             // `fdatasync` need not write the owner.
             Ok(()) => file.sync_all(),
-            // Root may lack the capability, as in a container. It is then the node's own user.
+            // Root may lack the capability to change owners, as in a container. The node then runs as root
+            // too, so the file may stay root's.
             Err(e) if matches!(e.kind(), InvalidInput | PermissionDenied | Unsupported) => Ok(()),
             Err(e) => Err(e),
         }

@@ -54,6 +54,7 @@ struct StaleSector {
 pub(super) struct FileData {
     pub(super) cached: Vec<u8>,
     durable_size: usize,
+    /// By sector number. Any other sector is the same on disk as in `cached`.
     stale: BTreeMap<usize, StaleSector>,
 }
 
@@ -118,6 +119,7 @@ impl FileData {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Volume {
     pub(super) files: BTreeMap<Inode, FileData>,
+    /// The directory entries that a process sees: `durable` with the `unsynced` operations applied.
     cached: BTreeMap<Slot, Inode>,
     durable: BTreeMap<Slot, Inode>,
     unsynced: Vec<DirOperation>,
@@ -217,7 +219,8 @@ impl Volume {
     }
 
     pub(super) fn sync_dir(&mut self, directory: Inode) {
-        // A rename between two directories also takes along the earlier operations on its other slot.
+        // Syncing a rename between two directories also syncs the earlier operations on its name in the other
+        // directory. The loop therefore goes from the newest operation to the oldest.
         let mut slots = BTreeSet::new();
         let (mut synced, mut unsynced) = (Vec::new(), Vec::new());
         while let Some(operation) = self.unsynced.pop() {

@@ -13,7 +13,7 @@ use tracing::{Event, Level, Subscriber, warn};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// Lines logged per call site in one [`WINDOW`].
+/// The most warnings or errors, and the most `info` lines, that a call site may log in one [`WINDOW`].
 const WARNINGS_MAX: u32 = 8;
 const INFO_LINES_MAX: u32 = 200;
 /// After this time the count resets and suppressed lines are reported.
@@ -78,6 +78,7 @@ impl<S: Subscriber> Layer<S> for LogRateLimiter {
             _ => return true,
         };
         let now = Instant::now();
+        // There is no timer, so a summary appears only when another line is logged.
         for (left_out, example) in self.due(now) {
             warn!(target: TARGET, left_out, example, "suppressed repeated log lines");
         }

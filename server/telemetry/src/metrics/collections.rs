@@ -14,13 +14,14 @@ use store::Key;
 const SERIES_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 256;
 
-/// Adds the collections that this node leads, and its own clients' rates. Without `shows_names`, none gets a
-/// series.
+/// Adds the collections that this node leads, and its own clients' rates. Without `shows_names`, no
+/// collection gets a series of its own, because its label would reveal the name.
 pub fn scrape_collections(e: &mut Exposition, local: &LocalCollections, shows_names: bool) {
     let series_max = if shows_names { SERIES_MAX } else { 0 };
     let mut led: Vec<&CollectionSummary> =
         local.listing.collections.iter().filter(|c| c.leader.is_some()).collect();
-    // Any quota comes before none.
+    // The collections that are closest to their quota in bytes get series first, then those with only a quota
+    // in keys, and then the others by size.
     led.sort_by(|a, b| {
         let used = |c| quota_used(c).unwrap_or(-1.0);
         used(b).total_cmp(&used(a)).then(b.quota.is_set().cmp(&a.quota.is_set())).then(b.bytes.cmp(&a.bytes))
@@ -57,12 +58,14 @@ pub fn scrape_collections(e: &mut Exposition, local: &LocalCollections, shows_na
     e.count("kvnode_collections_omitted", &["rate"], to_u64(omitted));
 }
 
+/// The used share of a collection's quota in bytes, if it has one. A quota of 0 counts as used up.
 #[allow(clippy::as_conversions, clippy::cast_precision_loss, reason = "sizes in memory are far below 2^53")]
 fn quota_used(c: &CollectionSummary) -> Option<f64> {
     c.quota.bytes.map(|quota| if quota == 0 { 1.0 } else { c.data_bytes as f64 / quota as f64 })
 }
 
-/// Prometheus takes an empty label for none, and its text format cannot escape most control characters.
+/// The name as a label, or `None` if it cannot be one. Prometheus treats an empty label as a missing one, and
+/// its text format cannot escape most control characters.
 fn label(name: &Key) -> Option<&str> {
     let name = str::from_utf8(name.as_bytes()).ok()?;
     ((1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)).then_some(name)

@@ -97,7 +97,7 @@ pub fn scrape(
     e
 }
 
-/// The prefixes are no labels, because a scrape needs no login.
+/// The rules' prefixes are not used as labels, because a scrape needs no login.
 fn histories(e: &mut Exposition, all: &[RuleUsage]) {
     for (kind, scope) in [("plain", Scope::Keys), ("collection", Scope::Collections)] {
         let usages = || all.iter().filter(|usage| usage.rule.scope == scope);
@@ -159,8 +159,8 @@ fn availability(e: &mut Exposition, a: &AvailabilityStatus) {
     e.count("kvnode_replicas_failed", &[], to_u64(a.stopped.len()));
 }
 
-/// Each address has one series, even just after a restart. The node's own has zeros, so that the metrics
-/// always exist.
+/// Each address has one series, even if the old and the new node of a restart both have a link. This node's
+/// own address gets a series of zeros, so that the metrics exist even without peers.
 fn links(e: &mut Exposition, s: &NodeStatus) {
     let own =
         LinkStatus { peer: s.node, round_trip: None, bytes_per_second: 0, backlog_bytes: 0, sent_bytes: 0 };

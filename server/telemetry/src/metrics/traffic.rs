@@ -1,4 +1,7 @@
-//! The counters that the event loop and the peer transport update.
+//! The counters that the event loop and the peer transport update, and how a reply is classified for them.
+//!
+//! Every reply has an *outcome*. A *failure* is a request that the ring could not serve. An *abort* is a
+//! write or transaction that the state of the data has refused. Both are also counted by their reason.
 
 use crate::latency::Latency;
 use hdrhistogram::Histogram;
@@ -156,7 +159,7 @@ fn failure(reply: &Reply) -> Option<&Failure> {
     }
 }
 
-/// Whether a reply is that to an edit or a commit which a quota in keys has refused.
+/// Whether the reply says that a quota in keys has refused an edit or a commit.
 fn exceeds_key_quota(reply: &Reply) -> bool {
     if let Reply::Transacted(t) = reply
         && let TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(error))) = &t.outcome
@@ -166,7 +169,7 @@ fn exceeds_key_quota(reply: &Reply) -> bool {
     matches!(reply, Reply::Edited(edited) if matches!(**edited, Err(StoreError::KeyQuotaReached(_))))
 }
 
-/// Whether a reply is that to an edit whose comparisons did not hold.
+/// Whether the reply says that the comparisons of an edit did not hold.
 pub fn has_failed_comparison(reply: &Reply) -> bool {
     let Reply::Edited(edited) = reply else { return false };
     matches!(&**edited, Ok(result) if result.txn.as_ref().is_some_and(|txn| !txn.succeeded))
@@ -297,6 +300,7 @@ pub struct Traffic {
     pub(super) longest_iterations: Mutex<LongestIterations>,
     pub(crate) spans_exported: AtomicU64,
     pub(crate) spans_dropped: AtomicU64,
+    /// The total of `sent_bytes` at the last call of `take_interval`.
     sent_bytes_taken: AtomicU64,
 }
 
@@ -335,6 +339,7 @@ impl Traffic {
         let mut all = self.operations.lock();
         let all = &mut *all;
         *all.by_outcome.entry((kind, outcome)).or_default() += 1;
+        // The node's own probes stay out of the figures about clients.
         if kind == OperationKind::Probe {
             return;
         }
@@ -351,7 +356,9 @@ impl Traffic {
         match outcome {
             OutcomeKind::Done if kind == OperationKind::Get => all.interval.gets += 1,
             OutcomeKind::Done if abort.is_none() => all.interval.changes += 1,
+            // An edit that its collection has refused has the outcome `Done`, but also an abort reason.
             OutcomeKind::Done | OutcomeKind::Refused => all.interval.refused += 1,
+            // These are failures, which were counted above.
             OutcomeKind::NotDone | OutcomeKind::Unknown => {}
         }
         if let Some(reason) = abort {

@@ -16,6 +16,8 @@ pub enum Shown<'a> {
 }
 
 impl<'a> Shown<'a> {
+    /// Interprets a text from `shown`, which is exact up to its first replacement character or its truncation
+    /// mark.
     fn of(text: &'a str) -> Shown<'a> {
         let exact = text.split_once(char::REPLACEMENT_CHARACTER).map(|(start, _)| start);
         exact.or(text.strip_suffix(TRUNCATION_MARK)).map_or(Shown::Whole(text), Shown::Prefix)

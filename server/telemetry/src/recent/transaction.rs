@@ -10,7 +10,8 @@ use ring::Time;
 use serde_json::{Value as Json, json};
 use store::Key;
 
-/// What surrounds the key in the reason of a failed transaction. Other nodes report only the text.
+/// The text before and after the key in the reason of a failed transaction. Other nodes report only the whole
+/// reason, so `is_visible` has to parse the key out of it.
 const FAILED_REASON: (&str, &str) = ("the operation on ", " failed");
 
 /// Whether a reader may see every name in a transaction.
