@@ -58,7 +58,7 @@ const INTENT_FIELDS_BYTES: usize = 32;
 /// What a key of [`Command::Expire`] counts for its length and its version.
 const EXPIRY_FIELDS_BYTES: usize = 16;
 
-/// The size up to which [`CommandResult::has_reads`] takes a transaction's value for a counter.
+/// [`CommandResult::has_reads`] treats a transaction's value of up to this size as a counter.
 const COUNTER_BYTES_MAX: usize = 16;
 
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
@@ -378,9 +378,9 @@ impl CommandResult {
         }
     }
 
-    /// Whether this result of `action` returns stored values or ranges, as that of a transaction that also
-    /// reads does. The counters that a transaction adds to do not count, as the sum of a single addition does
-    /// not.
+    /// Whether this result of `action` returns stored values or ranges, as the result of a transaction that
+    /// also reads does. The new value of a counter is no such read, whether a transaction or a single
+    /// addition returns it.
     #[inline]
     pub fn has_reads(&self, action: &Action) -> bool {
         let is_long = |value: &Value| value.as_bytes().len() > COUNTER_BYTES_MAX;
@@ -549,7 +549,8 @@ impl JointOutcome {
 }
 
 impl JointPart {
-    /// The coordinator's operation that this part answers, if it has the verdict.
+    /// The coordinator's operation that this part answers. Only the one part of a joint entry that carries
+    /// the result (`verdict`) answers it.
     pub fn seq(&self) -> Option<SessionSeq> {
         let acked_up_to = self.verdict.as_ref()?.acked_up_to;
         Some(SessionSeq { session: self.tx.session, seq: self.tx.seq, acked_up_to })
@@ -557,7 +558,7 @@ impl JointPart {
 }
 
 impl Command {
-    /// The finish of a committed transaction.
+    /// The command that installs a committed transaction's writes in a participant.
     pub fn finish(tx: TxId, places: Option<Places>) -> Command {
         match places {
             Some(places) => Command::FinishPlaced { tx, places },

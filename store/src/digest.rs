@@ -265,6 +265,7 @@ fn shared_locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -
     Ok(())
 }
 
+/// The plain keys whose TTL has ended while they were locked.
 fn expired_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
     for key in tx_state.expired.range::<Key, _>(&from.key..) {

@@ -87,7 +87,7 @@ struct ExpiryTimer {
     is_proposed: bool,
     /// Whether a remaining time of this lease is logged or proposed, and no renewal after it.
     is_checkpointed: bool,
-    /// The log index of the last renewal that was proposed.
+    /// The log index of the last renewal that was proposed, or 0.
     renewal_index: Index,
 }
 
@@ -228,7 +228,8 @@ impl ExpiryTimers {
             && self.purges.is_empty()
     }
 
-    /// Whether something may have expired before this term, and its expiry is not proposed yet.
+    /// Whether something may have expired before this node became the leader, and its expiry is not proposed
+    /// yet.
     pub fn may_have_overdue(&self) -> bool {
         self.starting.is_some() || self.checks.first().is_some_and(|check| check.at == OVERDUE)
     }
@@ -344,8 +345,8 @@ impl ExpiryTimers {
         self.has_expired(now, records, &mut skipped) || self.next_checkpoint.is_some_and(|at| at <= now)
     }
 
-    /// Skips the checks of timers that were renewed or are obsolete. Returns whether the timer of the next
-    /// check has expired.
+    /// Skips the checks of timers that were renewed or are obsolete, and counts them in `skipped`. Returns
+    /// whether the timer of the next check has expired, or false once `SKIPPED_CHECKS_MAX` are skipped.
     fn has_expired(&mut self, now: Time, records: &Records, skipped: &mut usize) -> bool {
         while *skipped < SKIPPED_CHECKS_MAX
             && let Some(check) = self.checks.first()

@@ -79,6 +79,7 @@ pub fn first_version(floor: Index, unix_ms: u64) -> Index {
     let (scale, epoch) = (VersionScale::of(floor), recovery_epoch(floor));
     let epoch_start = if epoch == 0 { 0 } else { (epoch + 1).saturating_mul(1 << RECOVERY_EPOCH_SHIFT) };
     let first = epoch_start.saturating_add(scale.version_at(unix_ms));
+    // If the data is ahead of the clock, a fixed margin has to cover the versions that were issued since.
     if first > floor { first } else { floor.saturating_add(MARGIN_S * scale.versions_per_second()) }
 }
 

@@ -126,7 +126,8 @@ impl KeyStarts {
         steps
     }
 
-    /// Once there are `count_max` steps, joins those that are older than `age_max_ms`, and merges the others.
+    /// Once there are `count_max` steps, merges all that are older than `age_max_ms` into one, and the others
+    /// as far as needed to leave a quarter of `count_max` free.
     pub(crate) fn limit(&mut self, count_max: usize, age_max_ms: i64) {
         let Some(last) = self.steps.last().copied() else { return };
         if self.steps.len() >= count_max {

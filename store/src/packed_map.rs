@@ -145,8 +145,8 @@ impl<F: Fields> PackedMap<F> {
         leaf.search(key).ok().map(|position| leaf.entry(position))
     }
 
-    /// The first key from `start` on or, in reverse, the last one before `end`. Unlike a cursor, it computes
-    /// no rank.
+    /// The first key from `start` on or, in reverse, the last one before `end`. The other bound is not
+    /// checked. This is faster than a cursor, which has to count the entries before its bounds.
     #[inline]
     pub(crate) fn first_key(&self, start: &Key, end: Option<&Key>, is_reversed: bool) -> Option<&Key> {
         if is_reversed { self.root.last_before(end) } else { self.root.first_from(start) }

@@ -70,7 +70,8 @@ impl<'a> Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Passes the next key, or a run whose summary is exact.
+    /// Passes the next key, or a run whose summary is exact, and returns the number and the size of the
+    /// present keys in it.
     fn measure_step(&mut self) -> Option<Usage> {
         let (revision, has_exact_counts) = (self.revision, self.has_exact_counts);
         let can_skip = |run: Summary| run.newest <= revision && (has_exact_counts || run.live == 0);
@@ -97,6 +98,7 @@ impl<'a> Meter<'a> for Scan<'a> {
 
     fn pass_before(&mut self, end: Option<&Key>, steps: &mut usize) -> Usage {
         let len = self.cursor.len_before(end);
+        // This measures a copy, and then advances the scan only as far as the steps have sufficed.
         let (mut part, mut usage) = (self.clone().split_to(len), Usage::default());
         while let Some(passed) = part.measure_step() {
             usage.add(passed);

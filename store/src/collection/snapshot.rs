@@ -38,7 +38,7 @@ impl KeyHistoryChunk {
 pub struct CollectionMetadata {
     pub(crate) name: Key,
     pub(crate) revision: Index,
-    /// The revision up to which the history was compacted.
+    /// The compaction revision.
     pub(crate) compacted: Index,
     /// For each lease: its ID, the index of the entry that granted it, and its TTL in seconds.
     pub(crate) leases: Vec<(LeaseId, Index, u64)>,

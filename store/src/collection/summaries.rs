@@ -1,4 +1,5 @@
-//! Summarizes what the revisions of a collection have changed in a range, from the newest backwards.
+//! Summarizes what the revisions of a collection have changed in a range, from the newest backwards. A
+//! *summary* has the numbers of keys that one revision wrote and deleted, and a few of their names.
 //!
 //! Invariant: the work of a page is bounded, so a page may end within a revision, which the next one
 //! continues.
@@ -10,9 +11,10 @@ use crate::record::Index;
 use ring::to_u64;
 use serde::{Deserialize, Serialize};
 
-/// The keys that a summary names.
+/// The most keys that a summary names.
 const SAMPLE_KEYS: usize = 3;
-/// The most steps of a page. Passing a change outside the range is one step, and looking one up is several.
+/// The most steps of a page. Passing a change is one step. If it is in the range, looking up its version
+/// takes `LOOKUP_STEPS` more.
 const STEPS_MAX: usize = 1 << 15;
 const LOOKUP_STEPS: usize = 16;
 
@@ -44,14 +46,15 @@ impl ChangeSummary {
 pub struct SummaryPage {
     /// Newest first. The last may be incomplete if there is a next page.
     pub summaries: Vec<ChangeSummary>,
-    /// The changes before this place are unread. It does not move while a large deletion is being stored.
+    /// The `before` of the next page, if there is one. While a deferred deletion lacks tombstones, pages do
+    /// not advance into its revision, and the caller has to ask again.
     pub next: Option<ChangePlace>,
     /// The compaction revision.
     pub compacted: Index,
 }
 
 impl SummaryPage {
-    /// Adds changes that precede all others.
+    /// Adds changes that are older than all in the page. They join the last summary if it has their revision.
     pub fn add(&mut self, mut earlier: ChangeSummary) {
         let Some(last) = self.summaries.last_mut().filter(|last| last.revision == earlier.revision) else {
             return self.summaries.push(earlier);
@@ -69,10 +72,11 @@ impl SummaryPage {
 }
 
 impl Collection {
-    /// Summarizes the changes in `span` before a place. The budget's keys are the most summaries.
+    /// Summarizes the changes in `span` before a place. `budget.keys_max` limits the number of summaries.
     pub fn summaries(&self, span: &KeyRange, before: &ChangePlace, budget: PageBudget) -> SummaryPage {
         let end = ChangedKey { revision: before.0, sub_revision: before.1, key: before.2.clone() };
         let mut page = SummaryPage { compacted: self.compacted, ..SummaryPage::default() };
+        // `passed` is the oldest change that has been visited.
         let (mut passed, mut steps, mut bytes) = (&end, 0, 0);
         for change in self.changes.iter_before(&end).take_while(|change| change.revision >= self.compacted) {
             let is_full = to_u64(page.summaries.len()) >= budget.keys_max || bytes >= budget.bytes_max;

@@ -24,8 +24,8 @@ pub struct Update {
     pub key: Key,
     /// The change.
     pub change: Change,
-    /// The transaction is refused if the new value would be larger than this. The *gateway*, the node that
-    /// receives the request, lowers it to its configured limit before the update is logged.
+    /// The transaction is refused if the new value would be larger than this. The gateway lowers it to its
+    /// configured limit before the update is logged.
     pub value_bytes_max: u64,
 }
 

@@ -2,7 +2,11 @@
 //!
 //! A new leader continues these TTLs from that knowledge, so the time of an election, an outage or a restart
 //! counts against them. For example, a replica applies a write with a TTL of 10 s at 3 s, and is elected at
-//! 20 s. The key has expired, although the log has no checkpoint. None of this is replicated state.
+//! 20 s. The key has expired, although no log entry says so. None of this is replicated state.
+//!
+//! A *step* says by what time the TTLs up to some version had begun (`key_ages`). A leader also logs the ages
+//! of keys and the remaining times of leases now and then, and the replica notes when it applied those
+//! entries.
 //!
 //! Invariant: no time is earlier than the event that it stands for. A replica from a snapshot thus counts
 //! from its arrival.
@@ -20,7 +24,7 @@ use std::collections::BTreeSet;
 
 /// Bounds the memory of a replica's steps, and their size in a checkpoint of the WAL.
 const STEPS_MAX: usize = 256;
-/// Older TTLs need no steps of their own, because the log's periodic checkpoints cover them.
+/// Older TTLs need no steps of their own, because the ages that the leader logs periodically cover them.
 const STEP_AGE_MAX_MS: i64 = 20 * 60_000;
 
 /// The form in which a durable node stores those times: as the milliseconds since each.
@@ -28,9 +32,9 @@ const STEP_AGE_MAX_MS: i64 = 20 * 60_000;
 pub struct TtlAges {
     /// Since the TTLs began, by version.
     pub versions: Vec<KeyAge>,
-    /// Since the last checkpoint of the keys' ages.
+    /// Since the keys' ages were last logged.
     pub keys_logged_ms: u64,
-    /// Since the last checkpoint of a TTL lease.
+    /// Since the remaining time of a TTL lease was last logged.
     pub leases_logged_ms: u64,
     /// Since the last renewal or restore of a TTL lease.
     pub renewed_ms: u64,
@@ -160,7 +164,7 @@ impl Records {
         }
     }
 
-    /// The times, to be stored with a checkpoint of these records. `None` if they have no TTL.
+    /// The times, to be stored with the WAL's checkpoint of these records. `None` if they have no TTL.
     pub fn ttl_ages(&self, now: Time) -> Option<TtlAges> {
         if !self.has_ttls() {
             return None;
@@ -192,7 +196,7 @@ impl Records {
     pub fn key_age_ms(&self, now: Time, version: Index) -> u64 {
         let logged_ms = self.logged_age_ms(version);
         let Some(starts) = &self.ttl_starts else { return logged_ms };
-        // The age 0 means that the checkpoint does not cover the key.
+        // The age 0 means that the logged ages do not cover the key.
         let since_logged_ms = if logged_ms > 0 { since_ms(now, starts.keys_logged_ms) } else { 0 };
         logged_ms.saturating_add(since_logged_ms).max(starts.versions.age_ms(now, version))
     }
@@ -212,6 +216,7 @@ impl Records {
         if let Some(logged_ms) = lease.remaining_ms {
             return logged_ms.saturating_sub(since_ms(now, starts.leases_logged_ms)).min(ttl_ms);
         }
+        // Only the last renewal of any TTL lease is known, so it is assumed to be this lease's.
         let age_ms = starts.versions.age_ms(now, lease.granted).min(since_ms(now, starts.renewed_ms));
         ttl_ms.saturating_sub(age_ms)
     }

@@ -29,7 +29,8 @@ pub struct Event {
     pub ttl_ms: Option<u64>,
     /// What made the change.
     pub cause: Cause,
-    /// Set if the entry applies a part of a transaction with places. It travels apart, in [`PlacedEntries`].
+    /// Set if the entry applies a part of a transaction with places. It is encoded separately, in
+    /// [`PlacedEntries`].
     #[serde(skip)]
     pub placed: Option<Arc<PlacedEntry>>,
 }
@@ -63,19 +64,20 @@ impl PlacedEntry {
         PLACED_BYTES + self.places.wire_bytes()
     }
 
-    /// What each of its events counts for it.
+    /// The share of its memory that each of its events counts.
     pub fn bytes_per_event(&self) -> usize {
         self.memory_bytes().div_ceil(usize::try_from(self.events.max(1)).unwrap_or(1))
     }
 }
 
-/// The [`PlacedEntry`] of each entry in a run of events, by ascending index. The encoding of an event is
-/// released, and has no room for it.
+/// The [`PlacedEntry`] of each log entry among some consecutive events, by ascending index. It is sent beside
+/// the events, because earlier releases decode an [`Event`], whose encoding therefore cannot change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacedEntries(Vec<(Index, Arc<PlacedEntry>)>);
 
 impl PlacedEntries {
-    /// Adds that of the next event. Returns the bytes that this adds.
+    /// Adds the [`PlacedEntry`] of the next event, unless an earlier event of its log entry has done so.
+    /// Returns the bytes that this adds.
     pub fn note(&mut self, index: Index, placed: Option<&Arc<PlacedEntry>>) -> usize {
         let Some(placed) = placed else { return 0 };
         if self.0.last().is_some_and(|(last, _)| *last == index) {
@@ -85,7 +87,7 @@ impl PlacedEntries {
         placed.memory_bytes()
     }
 
-    /// That of the entry at this index.
+    /// The [`PlacedEntry`] of the log entry at this index.
     pub fn get(&self, index: Index) -> Option<Arc<PlacedEntry>> {
         let found = self.0.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         self.0.get(found).map(|(_, placed)| Arc::clone(placed))

@@ -145,6 +145,7 @@ impl Queue {
     /// Like [`Queue::back_from`] for a rule of collections, from the last event with at most this revision.
     pub fn back_from_version(&self, version: Index) -> impl Iterator<Item = &Event> + use<'_> {
         let index = self.events.index_at_version(version).or_else(|| self.spared.index_at_version(version));
+        // No entry has the index 0, so the result is empty if all events are newer.
         self.back_from(index.unwrap_or(0))
     }
 

@@ -68,7 +68,7 @@ impl EventRun {
         self.events.iter().map(Event::memory_bytes).sum()
     }
 
-    /// Gives the events back what their encoding lacks.
+    /// Sets `Event::placed`, which is not part of an event's encoding.
     pub(crate) fn restore_places(&mut self, placed: &PlacedEntries) {
         self.events.iter_mut().for_each(|event| event.placed = placed.get(event.index));
     }

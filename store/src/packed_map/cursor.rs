@@ -61,7 +61,7 @@ impl<'a, F: Fields> Cursor<'a, F> {
         self.ranks.len()
     }
 
-    /// The key of its first entry.
+    /// The key of its first entry, which stays in the scan.
     #[inline]
     pub(crate) fn first_key(&mut self) -> Option<&'a Key> {
         let key = self.next()?.key;
