@@ -103,6 +103,7 @@ impl From<PatchReason> for PatchError {
 /// The bytes that a patch may still process or copy.
 struct Budget {
     bytes_left: usize,
+    /// The error once they are used up.
     exceeded: PatchReason,
 }
 

@@ -128,7 +128,8 @@ pub struct Records {
     pub change_log: ChangeLog,
     /// When the TTLs began, as far as this replica knows.
     pub(crate) ttl_starts: Option<Box<TtlStarts>>,
-    /// Where the last entry of a promotion has stopped. It only saves the next one a search.
+    /// The collection and the lease at which the last `Promote` step of a standby has stopped. It only saves
+    /// the next one a search.
     leases_started_until: Option<(Key, crate::LeaseId)>,
     /// What the events of the current entry record about its transaction. It is `None` between entries.
     placed: Option<Arc<PlacedEntry>>,
@@ -500,6 +501,7 @@ impl Records {
                 self.collections.checkpoint_leases(collection, leases);
                 for checkpoint in leases {
                     self.resend_lease(collection, checkpoint.lease);
+                    // A checkpoint without a remaining time is a renewal.
                     if checkpoint.remaining_ms.is_none() && checkpoint.lease.is_for_ttl() {
                         self.log_renewal(collection, checkpoint.lease);
                     }
@@ -577,6 +579,7 @@ impl Records {
             // a new session. The ring's own collection, which has its users and settings, is not restored and
             // stays open.
             _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
+            // The ring was demoted.
             _ if self.is_fenced(action) => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(version, collection, *above),
             Action::Administer { collection, step } => self.administer(version, collection, step),
@@ -619,6 +622,8 @@ impl Records {
                 .or_else(|| self.find_lock(action))
                 .unwrap_or_else(|| self.conclude_once(version, conclusion)),
             Action::FenceOnce(ticket) => self.fence_once(version, ticket),
+            // A leader logs this action only to decline a joint commit. One that it accepts is logged as
+            // `Command::Joint`.
             Action::ConcludeJointly(_) => CommandResult::Aborted,
             Action::Abort { tx } => self.abort(tx),
         }

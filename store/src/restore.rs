@@ -20,7 +20,8 @@ pub const FIRST_VERSION_MAX: Index = 1 << 62;
 /// The highest first version of [`RestoreStep::BeginHigh`]. A ring that was raised to [`FIRST_VERSION_MAX`]
 /// goes on to issue versions above that, so a restore of its backups needs a higher cap.
 pub const RESTORED_VERSION_MAX: Index = 3 << 61;
-/// A standby with a stage in every second stays below this for a century.
+/// The highest `RestoreId::run` that counts as the number of a stage. A standby with a stage in every second
+/// stays below this for a century.
 const STAGE_MAX: u64 = 1 << 32;
 
 /// Identifies one run of a restore.
@@ -70,8 +71,10 @@ impl RestoreState {
     #[inline]
     pub fn stage(&self) -> u64 {
         match *self {
-            // `kvnode open` has no fingerprint either, but a random number.
+            // This is a `stage_id`. The restore that `kvnode open` runs has `backup: 0` too, but its random
+            // `run` is almost certainly above `STAGE_MAX`.
             RestoreState::Finished(RestoreId { backup: 0, run }) if run <= STAGE_MAX => run,
+            // A standby counts its last complete point, or its current stage if it has no point yet.
             RestoreState::Standby(StandbyState { point: 0, stage, .. })
             | RestoreState::Standby(StandbyState { point: stage, .. })
             | RestoreState::Demoted { stage, .. } => stage,

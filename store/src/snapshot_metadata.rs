@@ -151,8 +151,8 @@ pub(crate) enum ItemName {
     /// `Item::Commit`.
     OnceCommit(CommitId),
     History,
-    /// Events of the history's queue with this ID. They travel in parts like items, but neither side keeps
-    /// them in its table.
+    /// Events of the history's list with this number (`Queue::lists`). They travel in parts like items, but
+    /// neither side keeps them in its table.
     Events(u64),
 }
 

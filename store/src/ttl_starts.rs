@@ -9,9 +9,9 @@ use crate::record::Index;
 pub(crate) struct TtlStarts {
     /// By the version that has started a key's TTL, or has granted a lease.
     pub(crate) versions: KeyStarts,
-    /// The last checkpoint of the keys' ages.
+    /// When the keys' ages were last logged.
     pub(crate) keys_logged_ms: i64,
-    /// The last checkpoint of a TTL lease.
+    /// When the remaining time of a TTL lease was last logged.
     pub(crate) leases_logged_ms: i64,
     /// The last renewal or restore of any TTL lease. Those are rare, so they share one time.
     pub(crate) renewed_ms: i64,

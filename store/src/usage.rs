@@ -1,6 +1,6 @@
 //! Measures ranges of keys by the summaries of their tree, so that the work hardly depends on their number.
 //!
-//! Invariant: a key counts what it counts towards the quota of a collection, which is the same in all
+//! Invariant: a key has the same size here as in the quota of a collection, and that size is the same in all
 //! releases.
 
 use crate::key::Key;
@@ -22,13 +22,13 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// That of one key whose value has this encoded size.
+    /// The usage of one key whose value has this encoded size.
     pub fn of_key(key: &Key, value_bytes: u64) -> Usage {
         let fixed_bytes = KEY_OVERHEAD_BYTES + to_u64(key.as_bytes().len());
         Usage { keys: 1, bytes: fixed_bytes.saturating_add(value_bytes) }
     }
 
-    /// That of the live entries of a summary.
+    /// The usage of the live keys of a subtree.
     #[inline]
     pub(crate) fn of_summary(summary: Summary) -> Usage {
         let keys = to_u64(summary.live);

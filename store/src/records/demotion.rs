@@ -1,5 +1,9 @@
-//! Applies the logged steps that fence a partition of a demoted ring, and that take it from there to a
-//! standby or back to its clients.
+//! Applies the logged steps that close a partition of a demoted ring to clients, and that take it from there
+//! to a standby or back to its clients.
+//!
+//! An operator *demotes* a ring so that its standby can take over without losing a write. The ring keeps its
+//! data and can still be backed up. The actions that it refuses are *fenced*, which is unrelated to the fence
+//! of a commit ID.
 //!
 //! The steps share the numbers of a standby's stages. For example, a ring that was promoted at stage 6 is
 //! demoted at stage 7, and its first load as a standby is stage 8. If the demotion is undone instead, the
@@ -31,8 +35,8 @@ impl Records {
         matches!(self.versioning.restore, RestoreState::Demoted { .. })
     }
 
-    /// Whether a demotion refuses an action (invariant 1). Those that can only abort a transaction let its
-    /// locks be released.
+    /// Whether a demotion refuses an action (invariant 1). `Abort` is allowed, so that the locks of
+    /// unfinished transactions can be released.
     #[inline]
     pub fn is_fenced(&self, action: &Action) -> bool {
         self.is_demoted()
@@ -41,6 +45,8 @@ impl Records {
             && !matches!(action, Action::Abort { .. })
     }
 
+    /// Demotes the partition at `stage`. It is refused while the partition is being loaded, and if the
+    /// partition has reached that stage already (invariant 3), unless this repeats the same demotion.
     pub(super) fn demote(&mut self, version: Index, stage: u64) -> CommandResult {
         let state = self.versioning.restore;
         let is_repeated = self.is_demoted() && state.stage() == stage;
@@ -51,7 +57,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// It also applies to a partition that `Demote` has not reached, so that it never will.
+    /// Undoes the demotion of `stage`. It also applies to a partition that `Demote` has not reached yet,
+    /// which then refuses that step (invariant 3).
     pub(super) fn reopen(&mut self, version: Index, stage: u64) -> CommandResult {
         let state = self.versioning.restore;
         if state.is_closed() || state.stage() > stage {

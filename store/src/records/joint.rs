@@ -1,9 +1,12 @@
 //! Computes a joint entry at the leader of a shared log, and applies one of its parts at a replica.
 //!
-//! The leader evaluates a commit on the state that its partitions will have when the entry is applied. That
-//! is the applied state, changed by the undecided entries. For example, `a` is 10, and two undecided parts
-//! write 9 and then 8. A commit that subtracts 1 is logged as "write 7" at once, so a hot key does not wait
-//! for replication.
+//! The leader *plans* an entry: it evaluates the commit on the state that its partitions will have when the
+//! entry is applied. That is the applied state, changed by the undecided entries. For example, `a` is 10, and
+//! two undecided parts write 9 and then 8. A commit that subtracts 1 is logged as "write 7" at once, so a hot
+//! key does not wait for replication.
+//!
+//! A commit that cannot be planned either waits, or is *declined*, and its coordinator then runs a two-phase
+//! commit. The decision partition's part carries the *verdict*: the result, and the commit ID to record.
 //!
 //! Invariants:
 //! 1. A plan holds only if its entry directly follows the undecided entries on which it rests, in all its
@@ -46,7 +49,7 @@ pub trait LedPartition {
     fn last(&self) -> Index;
     /// The commands that are logged and not applied, in order. None of them may be one that will be skipped.
     fn undecided(&self) -> impl Iterator<Item = (Index, &Command)>;
-    /// Whether an older request is to have this key first. That affects only fairness.
+    /// Whether an older request has reserved this key, and should get it first. That affects only fairness.
     fn is_promised(&self, key: &Key, mode: LockMode) -> bool;
 }
 
@@ -55,7 +58,7 @@ pub trait LedPartition {
 pub enum Obstacle {
     /// It has to wait for a lock, for an older request, or until more entries are applied.
     Wait,
-    /// It has to take two phases.
+    /// Its coordinator has to run a two-phase commit instead.
     Decline,
 }
 
@@ -83,9 +86,9 @@ impl<'a> Predicted<'a> {
     }
 }
 
-/// Plans the entry for a commit that the operation `seq` of a session in `decider` has brought. `partitions`
-/// are those of its participants, in the same order, and `clock_us` is the time of the leader's logical
-/// clock.
+/// Plans the entry for a commit. `decider` is its decision partition, and `seq` is the coordinator's
+/// operation in its client session there. `partitions` are those of the commit's participants, in the same
+/// order, and `clock_us` is the time of the leader's logical clock.
 pub fn plan_joint_entry<P: LedPartition>(
     (decider, seq): (PartitionId, SessionSeq),
     commit: &JointCommit,
@@ -111,6 +114,7 @@ pub fn plan_joint_entry<P: LedPartition>(
         }
         Err(changed) => (JointOutcome::Conflict(changed), SmallVec::new()),
     };
+    // As in a conclusion, the ID of a commit without a point is recorded only if the commit is applied.
     let id = match commit.ticket {
         Some(JointTicket::WithPoint(ticket)) => Some(RecordedId::WithPoint(ticket.id)),
         Some(JointTicket::WithoutPoint(ticket)) if outcome.is_committed() => {
@@ -128,6 +132,7 @@ pub fn plan_joint_entry<P: LedPartition>(
             }
         }
     }
+    // The decision partition needs a part for the verdict, even if nothing is written there.
     let place = parts.partition_point(|(id, _)| *id < decider);
     if parts.get(place).is_none_or(|(id, _)| *id != decider) {
         parts.insert(place, (decider, part(Vec::new(), None)));
@@ -141,8 +146,8 @@ fn is_recorded(led: &impl LedPartition, writes: &[(Key, Intent)]) -> bool {
     writes.iter().any(|(key, _)| led.records().has_history(key))
 }
 
-/// The places of a commit with these writes in each participant, if one of them becomes an event. Each such
-/// part repeats the list, so a commit over many partitions is declined.
+/// The places of a commit with these writes in each participant, or `None` if no write becomes an event. Each
+/// part with an event repeats the whole list, so the commit is declined if those copies are too large.
 fn find_places<P: LedPartition>(
     commit: &JointCommit,
     partitions: &[P],
@@ -162,8 +167,9 @@ fn find_places<P: LedPartition>(
     if recorded * places.wire_bytes() > JOINT_BYTES_MAX { Err(Obstacle::Decline) } else { Ok(Some(places)) }
 }
 
-/// Whether the partitions and their keys are in strictly ascending order, and the leader can compute every
-/// write.
+/// Whether the partitions and their keys are in strictly ascending order, the leader can compute every write,
+/// and the commit is no repetition without a point. Only a conclusion records such a repetition in the
+/// horizon.
 fn is_well_formed(commit: &JointCommit) -> bool {
     let is_usable = |accesses: &Accesses| {
         accesses.keys.is_sorted_by(|a, b| a.key < b.key)
@@ -193,7 +199,8 @@ fn is_open(led: &impl LedPartition) -> bool {
         && !led.undecided().any(|(_, command)| upsets(command))
 }
 
-/// Checks invariant 3, for the attempts of one operation and for the sendings of one commit ID.
+/// Checks invariant 3, for the attempts of one operation and for the sendings of one commit ID. A commit
+/// whose session is still being opened waits for that.
 ///
 /// An undecided `ForgetCommits` does no harm. The ID is proved new now, and no entry before this one will
 /// record it.
@@ -261,8 +268,8 @@ struct Effects {
     writes: SmallVec<Vec<(Key, Intent)>, 2>,
 }
 
-/// Evaluates a commit at the end of the log. The inner error has the keys that have changed since they were
-/// read.
+/// Evaluates a commit at the end of the log. The outer error means that it gets no entry now. The inner error
+/// is a conflict, with the keys that have changed since they were read.
 fn evaluate<P: LedPartition>(
     commit: &JointCommit,
     partitions: &[P],
@@ -274,7 +281,8 @@ fn evaluate<P: LedPartition>(
     let predictions = match predictions {
         Ok(predictions) => predictions,
         Err(obstacle) => {
-            // A version never returns, so a commit that has read an overwritten one has nothing to wait for.
+            // A version never recurs. So if a key that the commit has read is overwritten already, the
+            // conflict is certain, and waiting would not help.
             for (accesses, led) in participants() {
                 let keys = accesses.keys.iter();
                 let overwritten =
@@ -351,6 +359,8 @@ fn predict<'a>(led: &'a impl LedPartition, keys: &[KeyAccess]) -> Result<PerKey<
                 false
             }
             Command::Execute { action, .. } => action.locks().any(|(key, mode)| {
+                // An exclusive access may write the key. A shared one matters only if its lock stays, and
+                // this commit writes the key.
                 let is_in_the_way = |place: usize| {
                     mode == LockMode::Exclusive
                         || (action.keeps_locks() && mode.excludes(keys[place].access.mode()))

@@ -1,8 +1,8 @@
 //! What a partition can tell about the ranges of plain keys that transactions have listed.
 //!
-//! Such a transaction takes effect when it holds all its locks and begins to check its ranges, which is
-//! earlier than its decision. So no read may skip its write intents. It says so with a shared lock on
-//! `LISTING_FLAG`, in each partition where it may write, and in its decision partition.
+//! Such a transaction, a *listing* for short, takes effect when it holds all its locks and begins to check
+//! its ranges, which is earlier than its decision. So no read may skip its write intents. It marks itself
+//! with a shared lock on `LISTING_FLAG`, in each partition where it may write, and in its decision partition.
 //!
 //! Source: `docs/design/transactions.md`, "Listing plain keys".
 
@@ -27,7 +27,8 @@ impl Records {
         holder.is_some_and(|holder| holder.shared.contains(&Key::new(LISTING_FLAG)))
     }
 
-    /// Those holders that this partition, whose id is `own`, has yet to decide.
+    /// The listings with locks here whose decision partition is this one, `own`, and which are not decided
+    /// yet.
     pub fn undecided_listings(&self, own: PartitionId) -> impl Iterator<Item = TxId> {
         self.listing_holders()
             .filter(move |tx| tx.partition == own && self.tx_status(tx) == TxStatus::Pending)
@@ -46,7 +47,8 @@ impl Records {
         index: Index,
     ) -> Option<impl Iterator<Item = &Key> + use<'_>> {
         let now = self.read_point(index);
-        // If the versions have jumped ahead meanwhile, this yields an earlier index, which is safe.
+        // A read point has only a version, so its log index is computed from the distance to the current
+        // version. If the versions have jumped ahead meanwhile, this yields an earlier index, which is safe.
         let read_at = index.checked_sub(now.version.checked_sub(since.version)?)?;
         let is_complete = since.recovery_id == now.recovery_id && read_at >= self.change_log.floor();
         // Most partitions have no new entry, and a search of their change logs would miss the CPU's cache.

@@ -1,16 +1,22 @@
-//! Restores a backup into a partition, and keeps the offset between the partition's log indexes and its
-//! versions.
+//! Applies the logged steps that close a partition to clients, replace its data and open it again. It also
+//! keeps the offset between the partition's log indexes and its versions, which those steps raise.
 //!
-//! A restore is a sequence of log entries. `Begin` closes the partition to clients and clears it, each `Load`
-//! adds entries of the backup, and `Finish` opens it again. `Cancel` opens it empty instead.
+//! `Records::restore` takes three kinds of step, which all change one `RestoreState`:
 //!
-//! A version is the index of a log entry plus an offset. The offset puts the versions of a new ring above
+//! - A restore: `Begin` closes the partition and clears it, each `Load` adds keys, leases and quotas from the
+//!   backup, and `Finish` opens it again. `Cancel` opens it empty instead.
+//! - A standby's steps keep the partition closed while they take it from one backup to the next, until a
+//!   promotion opens it. `records::standby` applies them.
+//! - A demotion: `Demote` refuses clients but keeps the data, so that the ring can become a standby, and
+//!   `Reopen` undoes that. `records::demotion` applies them.
+//!
+//! A version is the index of a log entry plus the offset. The offset puts the versions of a new ring above
 //! those of earlier rings, and those of a restored partition above those of the ring that the backup came
-//! from. For example, if `Begin` is entry 10 and asks for the first version 5000, the offset becomes 4990,
-//! and entry 11 has version 5001.
+//! from. For example, if `Begin` has the index 10 and asks for the first version 5000, the offset becomes
+//! 4990, and the log entry 11 has version 5001.
 //!
 //! Invariants:
-//! 1. Versions rise from entry to entry. The offset decreases only when a forced recovery makes the log's
+//! 1. Versions rise with each log entry. The offset decreases only when a forced recovery makes the log's
 //!    index jump.
 //! 2. Between `Begin` and `Finish`, only the steps of that restore change clients' keys and leases.
 //! 3. `Begin` discards no client's key or lease.
@@ -79,12 +85,13 @@ impl Records {
         records
     }
 
-    /// Gives this version to the entry at `index`, at which a forced recovery continues the log.
+    /// Gives this version to the log entry at `index`, at which a forced recovery continues the log.
     pub fn continue_at(&mut self, index: Index, version: Index) {
         self.versioning.version_offset = version.wrapping_sub(index);
     }
 
-    /// Raises the offset so that the entry with this version gets at least `first`. Returns its new version.
+    /// Raises the offset so that the current log entry, which has `version`, gets at least `first`. Returns
+    /// its new version.
     pub(super) fn raise_version(&mut self, version: Index, first: Index) -> Index {
         let raise = first.saturating_sub(version);
         self.versioning.version_offset = self.versioning.version_offset.wrapping_add(raise);
@@ -94,6 +101,7 @@ impl Records {
     /// An operator's command: moves a collection to a revision above `above`, and compacts it there.
     /// Revisions are versions, so this raises the partition's offset too.
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
+        // The cap leaves room for later revisions below etcd's limit of 2^63.
         let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
         self.change_collection(name, |c, _| c.restart_at(version));
         // Watchers learn of the jump from the history, and incremental backups from the change log.
@@ -102,16 +110,20 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Applies one step of the restore `id`. `version` is that of the step's log entry, and the result has it
-    /// as raised by the step. A step that does not fit the partition's state is refused as aborted.
+    /// Applies one step of the restore `id`. For a standby or a demotion, `id.run` is the number of the
+    /// stage.
+    ///
+    /// `version` is that of the step's log entry, and the result has it as raised by the step. A step that
+    /// does not fit the partition's state gets `Aborted`.
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
         let is_loading_this = self.versioning.restore == RestoreState::Loading(id);
         let was_open = !self.is_restoring();
         match step {
-            // These two change no data, so the records of changes go on.
+            // These two change no data, so they leave the history and the change log as they are.
             RestoreStep::Demote => return self.demote(version, id.run),
             RestoreStep::Reopen => return self.reopen(version, id.run),
             RestoreStep::Standby(step) => {
+                // `Reset` begins a standby's first load, which needs an empty partition.
                 if matches!(step, StandbyStep::Reset { .. }) {
                     self.discard_if_demoted(version, id.run);
                 }
@@ -126,12 +138,14 @@ impl Records {
                 }
                 version = raised;
             }
-            // Beginning clears the partition, so it must hold nothing of clients (invariant 3), and must not
-            // be a standby's. The two steps differ only in their cap on `first_version`. `BeginHigh` is for
-            // the backup of a ring whose versions have already passed the lower cap.
+            // Beginning clears the partition, so it must hold no data of clients (invariant 3), and must not
+            // belong to a standby or a demoted ring. It may be `Loading`: an interrupted restore is then
+            // discarded, and its further steps are refused, because each restore has its own `id`.
             RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
                 if !self.is_in_use() && self.standby_state().is_none() && !self.is_demoted() =>
             {
+                // The caps leave room for later versions below etcd's limit of 2^63. A ring that was raised
+                // to the lower cap goes on to issue versions above it, so its backups need `BeginHigh`.
                 let is_high = matches!(step, RestoreStep::BeginHigh { .. });
                 let version_max = if is_high { RESTORED_VERSION_MAX } else { FIRST_VERSION_MAX };
                 version = self.raise_version(version, version_max.min(*first_version));
@@ -143,7 +157,7 @@ impl Records {
                     self.load(entry.routing_key(), entry);
                 }
             }
-            // A repeated `Finish` succeeds too, because the result of the first may have been lost.
+            // A repeated `Finish` succeeds too, because a resumed restore sends it to all partitions again.
             RestoreStep::Finish
                 if is_loading_this || self.versioning.restore == RestoreState::Finished(id) =>
             {
@@ -161,10 +175,10 @@ impl Records {
                 return CommandResult::Aborted;
             }
         }
-        // A restore does not report the keys that it changes, so both records of changes for watchers start
-        // again: the *history*, which has the values, and the *change log*, which only names the keys.
-        // Watchers then list the keys again. But a `Finish` that is repeated late must not discard the
-        // history that the open partition has recorded since.
+        // These steps do not report the keys that they change. So the history and the change log start again,
+        // and a watch cannot continue across the step without noticing. A repeated `Finish` keeps the
+        // history, which is replicated state with the open partition's events. It still restarts the change
+        // log, which is safe, because every reader of that log checks its floor.
         let stays_open = was_open && !self.is_restoring();
         if !stays_open {
             self.history.restart(self.applied, &mut self.garbage);
@@ -173,8 +187,7 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Removes all plain keys, all collections except the ring's own (invariant 4), and the frozen views
-    /// (*pins*) that backups read.
+    /// Removes all plain keys, all collections except the ring's own (invariant 4), and all pins.
     pub(super) fn clear(&mut self, version: Index) {
         self.pins.drain(..).for_each(|pin| pin.discard(&mut self.garbage));
         for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -199,10 +212,10 @@ impl Records {
         }
     }
 
-    /// Stores one entry of a backup. `name` is the plain key, or the collection that the entry belongs to.
+    /// Stores one key, lease or quota from a backup. `name` is the plain key, or the name of the collection.
     ///
-    /// A snapshot may be on its way to another replica, and may have passed this entry's place. Loading into
-    /// a collection has no revision of its own, so the `resend_*` calls tell the snapshot what to send again.
+    /// A snapshot may be on its way to another replica, and may already be past this key or lease. Loading
+    /// into a collection is no ordinary write and notifies no snapshot, so the `resend_*` calls do that.
     pub(super) fn load(&mut self, name: &Key, entry: &BackupEntry) {
         match entry {
             BackupEntry::Key { value, version, ttl_ms, .. } => {

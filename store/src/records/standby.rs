@@ -116,7 +116,8 @@ impl Records {
     /// Applies one step of `stage`. The result is `Aborted` if the partition's state does not allow the step.
     pub(super) fn step_standby(&mut self, version: Index, stage: u64, step: &StandbyStep) -> CommandResult {
         let done = |version| CommandResult::Done { version, value: None };
-        // Any other step may add leases before it.
+        // The position is valid only from one `Promote` to the next, because any other step may add leases
+        // before it.
         let started_until = self.leases_started_until.take();
         let state = match (self.versioning.restore, step) {
             (RestoreState::Standby(state), _) => state,
@@ -367,9 +368,9 @@ impl Records {
         }
     }
 
-    /// The same for a slice of the leases that have their time of expiry in place of their TTL. One without
-    /// time left ends with its keys. No such lease is left up to `after`. Returns whether none is left at
-    /// all.
+    /// Like `start_ttls`, for a slice of the leases that have their time of expiry in place of their TTL
+    /// (`EXPIRY_MARK`). A lease without time left is deleted with its keys. The search begins after `after`,
+    /// where an earlier slice has stopped. Returns whether no such lease is left.
     fn start_ttl_leases(&mut self, version: Index, mut after: Option<(Key, LeaseId)>, now_ms: u64) -> bool {
         let mut changes = 0;
         loop {
@@ -387,6 +388,7 @@ impl Records {
             if ttl_s > 0 {
                 self.rewrite(version, &name, |c| c.load_lease(id, ttl_s));
             } else if let Some(key) = self.first_key_of(&name, id) {
+                // Each key counts as one change, so the loop returns to this lease until it has no key left.
                 self.replace_item(version, &name, &key, None);
                 continue;
             } else {

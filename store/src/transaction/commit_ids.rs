@@ -90,6 +90,7 @@ impl FromIterator<(CommitId, (Index, bool))> for CommitIds {
     fn from_iter<T: IntoIterator<Item = (CommitId, (Index, bool))>>(ids: T) -> CommitIds {
         let by_id = BTreeMap::from_iter(ids);
         let mut by_age: Vec<_> = by_id.iter().map(|(id, (version, _))| (*version, *id)).collect();
+        // A log entry records at most one ID, so this restores the order in which they were recorded.
         by_age.sort_unstable();
         CommitIds { by_id, by_age: by_age.into() }
     }

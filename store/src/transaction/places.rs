@@ -48,6 +48,7 @@ pub struct Place {
 }
 
 impl Place {
+    /// Its encoding: the partition with the role in the two lowest bits, and then the index.
     fn to_numbers(self) -> [u64; 2] {
         let role = match self.role {
             Role::Reads => 0,

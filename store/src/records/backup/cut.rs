@@ -136,6 +136,7 @@ impl<'a> CutView<'a> {
         span: &KeyRange,
         is_reversed: bool,
     ) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
+        // This is the first position after all plain keys, and so the end of an unbounded range.
         let after_plain_keys = BackupPosition::Item(Key::new(b""), Key::new(b""));
         let end = span.end().map_or(after_plain_keys, |end| BackupPosition::Key(end.max(span.from.clone())));
         let saved = self.pin.saved.range(BackupPosition::Key(span.from.clone())..end);
