@@ -40,7 +40,8 @@ impl Number {
             Number::Integer(integer) => Some(integer),
             Number::Double(double) => double.to_i128(),
         };
-        // An integer can round to a double that it does not equal. That double is then an integer too.
+        // An integer can round to a double that it does not equal, as 2^53 + 1 does. That double is then a
+        // whole number, so the tie is broken by comparing both as integers.
         let rounded = self.rounded().partial_cmp(&other.rounded())?;
         Some(rounded.then_with(|| exact(self).zip(exact(other)).map_or(Ordering::Equal, |(a, b)| a.cmp(&b))))
     }

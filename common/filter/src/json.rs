@@ -3,6 +3,9 @@
 //! A parser would read each document to its end, and most of a scan's time would go into documents that do
 //! not match.
 //!
+//! *The text from* a value starts with that value and runs to the end of the document, because finding the
+//! value's end would take time.
+//!
 //! Invariant: on valid JSON the results are exact. On other text they are arbitrary, but take no longer.
 
 use memchr::{memchr, memmem};
@@ -74,8 +77,8 @@ fn next_member<'a>(mut rest: &'a str, name: &str) -> Option<&'a str> {
 /// parsers.
 pub(crate) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let first = next_member(skip_space(object.strip_prefix('{')?), name)?;
-    // Searching the remaining bytes is much faster than stepping through them. An escape may spell the name
-    // differently.
+    // If the name does not occur again, this member is the last. Searching the remaining bytes for it is much
+    // faster than stepping through them. After a backslash, an escape may spell the name differently.
     let rest = first.as_bytes();
     if memmem::find(rest, name.as_bytes()).is_none() && memchr(b'\\', rest).is_none() {
         return Some(first);

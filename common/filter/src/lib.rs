@@ -80,7 +80,7 @@ enum Node {
     And(Vec<Node>),
     Or(Vec<Node>),
     Not(Box<Node>),
-    /// It holds for an element of this list.
+    /// The node holds for some element of the list that the selector names.
     Any(Selector, Box<Node>),
     Comparison(Selector, Test),
 }
@@ -153,6 +153,7 @@ impl Node {
                 .select(document)
                 .is_some_and(|list| list.elements().any(|element| operand.holds(&element))),
             Node::Comparison(selector, test) => {
+                // A missing field is empty, and fails every other test.
                 selector.select(document).map_or(matches!(test, Test::IsEmpty), |field| test.holds(&field))
             }
         }

@@ -12,7 +12,8 @@
 //! value = quoted string | number | "true" | "false" | "null" | "$" name
 //! ```
 //!
-//! In Consul's dialect, any selector is also a value, which is its text.
+//! In Consul's dialect, text needs no quotes: in `Service == web`, the value is the string "web". All values
+//! are parsed as strings there, and the schema converts them to the type of their field.
 
 use crate::field::{Field, Number, Scalar};
 use crate::pattern::{Cost, Pattern, without_quoting};
@@ -90,6 +91,7 @@ fn fail<T>(offset: usize, problem: impl Into<String>) -> Parsed<T> {
 struct Operand {
     offset: usize,
     value: Scalar<'static>,
+    /// Its meaning as a field, if it can be one.
     selector: Option<Selector>,
 }
 
@@ -220,11 +222,14 @@ impl<'a> Parser<'a> {
                 let comparison = signed(Node::Comparison(Selector(rest.to_vec()), test));
                 Node::Any(Selector(list.to_vec()), Box::new(comparison))
             }
+            // The result is a constant: an empty `And` always holds, and an empty `Or` never does.
             Place::Omitted if test.holds(&field_type.zero()) => signed(Node::And(Vec::new())),
             Place::Omitted => signed(Node::Or(Vec::new())),
         })
     }
 
+    /// Parses an operator and its value. `is_negated` says whether a `not` has preceded them, and is also set
+    /// for `!=` and `is not`.
     fn test(&mut self, is_negated: &mut bool) -> Parsed<Test> {
         if self.keyword("contains") {
             return Ok(Test::Contains(self.value()?));
@@ -284,7 +289,8 @@ impl<'a> Parser<'a> {
         let Scalar::String(text) = self.value_of(operand)? else {
             return fail(offset, "a regular expression must be a string");
         };
-        // Other expressions are also compiled by leaders of earlier releases, so their syntax stays as it is.
+        // Only Consul's dialect has `\Q…\E`. Other expressions are also compiled by leaders of earlier
+        // releases, so their syntax stays as it is.
         let text = if self.schema.is_some() { without_quoting(&text).into() } else { text };
         Pattern::compile(&text, &mut self.patterns).or_else(|problem| fail(offset, problem))
     }

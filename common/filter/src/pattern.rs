@@ -2,6 +2,9 @@
 //!
 //! Invariant: the memory of a filter's automata is bounded, and so is the work of compiling them, which a
 //! leader does between requests.
+//!
+//! A pattern is parsed, compiled to a nondeterministic automaton (NFA), and that to a deterministic one
+//! (DFA). A short pattern can make each stage very slow, so each is charged to the filter's `Cost`.
 
 use regex_automata::Input;
 use regex_automata::dfa::{Automaton, StartKind, dense};
@@ -9,7 +12,7 @@ use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_syntax::ast::{self, Ast, ClassSet, ClassSetItem};
 use regex_syntax::hir::translate::Translator;
 
-/// The limit on the nondeterministic automaton from which one is built.
+/// The size limit of a pattern's NFA.
 const NFA_BYTES_MAX: usize = 256 << 10;
 const NESTING_MAX: u32 = 64;
 /// The steps of ignoring the case of one code point, and of building one state of a nondeterministic
@@ -29,7 +32,7 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// The limit for all those of one filter.
+    /// The limit for all regular expressions of one filter together.
     const MAX: Cost = Cost { bytes: 1 << 20, steps: 16 << 20 };
 
     fn add_steps(&mut self, steps: usize) -> Result<(), &'static str> {
@@ -38,15 +41,16 @@ impl Cost {
     }
 }
 
-/// Counts the code points whose case may have to be folded. The translator visits each of a class, at each
-/// level of its nesting.
+/// Counts the code points whose case may have to be folded for `(?i)`. The translator visits each code point
+/// of a class, again at each level of the class's nesting.
 #[derive(Default)]
 struct Folding {
     ignores_case: bool,
     code_points: usize,
 }
 
-/// The code points in a class, at most, and how many are visited below it.
+/// The *width* of a class is an upper bound of its code points. Its *work* is the number of code points that
+/// are visited for the classes nested in it.
 fn width_and_work(class: &ClassSet) -> (usize, usize) {
     match class {
         ClassSet::Item(item) => item_width_and_work(item),
@@ -147,8 +151,9 @@ impl Pattern {
             .build_from_hir(&translated)
             .map_err(|_| TOO_COMPLEX)?;
         cost.add_steps(nfa.states().len() * NFA_STATE_STEPS)?;
-        // Each class of bytes takes a step for each state of the NFA that a state of the DFA stands for.
-        // Those take a byte each.
+        // A state of the DFA stands for a set of NFA states. Building it takes one step for each of those and
+        // each class of bytes. A set takes about a byte for each member, so a limit on the sets' memory also
+        // limits the steps.
         let steps_left = Cost::MAX.steps - cost.steps;
         let sets_bytes_max = (steps_left / nfa.byte_classes().alphabet_len()).min(Cost::MAX.bytes);
         let limits = dense::Config::new()

@@ -1,11 +1,14 @@
 //! The terms under which an index lists a document, and those under which a filter looks for its matches.
 //!
-//! A term starts with its type, and sorts like the value. It may stand for several values. An index of
-//! several fields joins their terms. One of a single field also lists the elements of lists.
+//! A term starts with its type, and sorts like the value. It may stand for several values, because long
+//! strings are cut. An index of several fields joins their terms. An index of a single field also lists the
+//! elements of lists: for the field `tags`, the document `{"tags": ["a", 1]}` has the term `OTHER`, and a
+//! term `ELEMENT` followed by that of each of "a" and 1.
 //!
 //! Invariants:
 //! 1. A document that matches a filter has a term in one of the filter's ranges, if the filter has any.
-//! 2. Each field of a document has exactly one term up to `MISSING`, even if the document lacks the field.
+//! 2. Each field of a document has exactly one term whose type is at most `MISSING`, even if the document
+//!    lacks the field.
 //! 3. No such term is the start of another, so whatever is appended to terms keeps their order.
 
 use crate::field::{Field, Number, Scalar};
@@ -36,8 +39,8 @@ const ELEMENT: u8 = 7;
 /// Sorts after every type, and after every byte of a string's term.
 const HIGHEST: u8 = 0xff;
 
-/// Follows the double in the term of a number that equals it. Otherwise the next lower or higher byte does,
-/// and then the difference.
+/// A number's term has its nearest double, and then this byte if the two are equal. A smaller number has
+/// `EXACT - 1` instead, and a larger one `EXACT + 1`, each followed by the difference.
 const EXACT: u8 = 1;
 /// The type and the double.
 const ROUNDED_BYTES: usize = 1 + size_of::<f64>();
@@ -238,11 +241,14 @@ impl Node {
         self.equalities().into_iter().find(|(selector, _)| *selector == field).map(|(_, value)| value)
     }
 
+    /// The ranges in which every match has a term of `field`. `None` means that the field is not restricted,
+    /// and an empty list that nothing matches.
     fn term_ranges(&self, field: &Selector, elements: Elements) -> Option<Vec<TermRange>> {
         match self {
             Node::Comparison(selector, Test::Contains(operand))
                 if selector == field && elements == Elements::Listed =>
             {
+                // The operand may be in a short list, in an object or a long list, or be a part of a string.
                 let mut ranges = vec![only(term(&[ELEMENT], operand)), only(Key::new(&[CONTAINER]))];
                 if matches!(operand, Scalar::String(_)) {
                     ranges.push(all_of_type(STRING));

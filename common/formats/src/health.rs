@@ -248,7 +248,8 @@ const OUTGROWN_NODES_MIN: u32 = 10;
 
 /// Advice on the number of replicas and on their placement.
 fn layout_notes(s: &v1::StatusResponse) -> [Option<String>; 2] {
-    // The more machines there are, the more often two of them fail together.
+    // Zones that are single machines stop protecting once there are many, because two of them then often fail
+    // together.
     let has_zones = s.zones.as_ref().is_some_and(|z| {
         let is_of_machines = z.zone.starts_with("machine:") && z.count >= OUTGROWN_NODES_MIN;
         z.count >= 3 && z.members_without_zone == 0 && !is_of_machines

@@ -24,6 +24,7 @@ const UNITS_S: [u64; 4] = [1, 60, 3600, 86_400];
 /// The ID of an ordinary lease, from 64 random bits. It has no mark.
 pub fn ordinary(random: u64) -> LeaseId {
     let id = LeaseId((random >> 1).cast_signed());
+    // The random bits may form the mark by chance.
     if id.is_for_ttl() { LeaseId(id.0 >> 1) } else { id }
 }
 

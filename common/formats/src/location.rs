@@ -10,7 +10,8 @@ const POSITION_DIGITS: usize = 8;
 /// The addresses of the holders, in the order in which they follow the partition's position.
 fn holders(l: &v1::LocateResponse) -> Vec<String> {
     let mut replicas: Vec<&v1::Replica> = l.replicas.iter().filter(|r| r.owner.is_some()).collect();
-    // Positions have a fixed number of digits.
+    // Positions have a fixed number of digits, so they sort as text. Those below the partition's come last,
+    // because the ring wraps around.
     replicas
         .sort_by_key(|r| (r.owner_position < l.position, &r.owner_position, r.owner.as_ref().map(|n| &n.id)));
     replicas.dedup_by_key(|r| &r.owner);

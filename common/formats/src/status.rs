@@ -236,7 +236,8 @@ pub fn ring(ring: &v1::RingResponse) -> Json {
     json
 }
 
-/// The ranges of partitions with a slot for each replica that the ring has now.
+/// The ranges of partitions, with one slot for each replica that the ring has now. The response has `copies`
+/// only if `pieces` still has the number of slots with which the ring was created.
 pub fn copies(ring: &v1::RingResponse) -> &[v1::Piece] {
     if ring.copies.is_empty() { &ring.pieces } else { &ring.copies }
 }

@@ -185,6 +185,7 @@ impl BenchLoad {
         stop: &CancellationToken,
         operation: impl Fn(&str) -> Operation,
     ) -> Result<(), Error> {
+        // A batch has about 1 MiB at most.
         let batch = u64::try_from((1 << 20) / (self.value_bytes + 64)).unwrap_or(1).clamp(1, 200);
         let mut first = 0;
         while first < self.keys && !stop.is_cancelled() {

@@ -103,9 +103,9 @@ pub enum Request {
         /// What to read.
         query: Query,
     },
-    /// A linearizable query of the plain keys of one partition.
+    /// A linearizable query of the plain keys of one partition, with their TTLs.
     Keys(Box<KeyQuery>),
-    /// Reads one page of many keys.
+    /// Reads one page of a scan, which is how clients list, find and count keys.
     ScanKeys(Box<Scan>),
     /// Opens or releases a snapshot of the plain keys.
     ClientSnapshot(ClientSnapshotRequest),
@@ -167,7 +167,8 @@ pub enum Request {
     },
     /// Looks up the position of a partition through Chord, to show the path.
     LookUp(PartitionId),
-    /// Lists the plain keys in this node's own replicas, without consulting a quorum.
+    /// Lists the plain keys in this node's own replicas, by their positions on the hash ring and without
+    /// consulting a quorum. It is for inspecting one node, and is no scan in the sense of `ScanKeys`.
     Scan {
         /// The first position.
         from: Position,
@@ -250,11 +251,11 @@ pub enum Reply {
     Queried(Box<Result<QueryResult, StoreError>>),
     /// To `Keys`.
     Keys(KeyPage),
-    /// To `ScanKeys` of one key, partition or collection.
+    /// To a `ScanKeys` of one key, one partition or one collection.
     Found(Box<Result<ScanPage, StoreError>>),
     /// To `History`.
     History(Box<HistoryAnswer>),
-    /// To any other `ScanKeys`.
+    /// To a `ScanKeys` that sweeps many partitions.
     Swept(Box<Swept>),
     /// To the opening of a snapshot, and to a scan of one that is lost.
     ClientSnapshot(ClientSnapshotReply),
@@ -392,7 +393,7 @@ pub enum Failure {
     KeyReserved,
     /// Not applied: a commit has no point, or one of another partition than its collection's.
     PointUnfit,
-    /// Not applied: a transaction that has listed plain keys also reads or writes keys of a collection.
+    /// Not applied: a transaction that has listed plain keys cannot also read or write keys of a collection.
     ListingWithItems,
     /// Not applied: a transaction has listed too many ranges of plain keys.
     TooManyRanges,
@@ -578,7 +579,8 @@ pub enum Event {
     MemberSuspected(NodeRef),
     /// A member is degraded for the given reason, and should not lead partitions.
     MemberDegraded(NodeRef, Degradation),
-    /// A member leaves leadership to others for this reason, or with `None` no longer does.
+    /// A member leaves leadership to others, which are better in this respect. `None` means that it no longer
+    /// does.
     MemberOutranked(NodeRef, Option<Handicap>),
     /// The failure detector declared a member dead.
     MemberDead(NodeRef),
@@ -625,9 +627,10 @@ pub enum Event {
         /// The members that have not answered yet.
         silent: Vec<NodeRef>,
     },
-    /// This node is no longer held, and serves.
+    /// This node's level wait has ended, and it serves.
     HoldEnded,
-    /// A member runs a release that is too old for this one. This node, which was held, has stopped.
+    /// A member runs a release that is too old for this one. This node, which was in its level wait, has
+    /// stopped.
     MemberTooOld(NodeRef),
     /// The ring's feature level was raised, so its nodes can no longer be rolled back.
     FeatureLevelRaised {
@@ -647,7 +650,8 @@ pub enum Event {
     /// This empty node creates no ring before these join addresses or former members are known to have no
     /// data.
     AwaitingSeeds(Vec<SocketAddr>),
-    /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.
+    /// With `true`, the disk has stalled, so this node gives up leadership. With `false`, it has been fast
+    /// again for a while.
     DiskStalled(bool),
     /// This node, as a partition's leader, has proposed a change of its placement override.
     PlacementOverridden(PartitionId, OverrideReason),

@@ -83,7 +83,7 @@ pub enum BackupOpResult {
     /// To `Changes`.
     Changes(ChangesPage),
     /// Like `Page`, with the milliseconds that are left for each key with a TTL, in order. From feature level
-    /// 8 on, those of the TTL leases follow, and release 0.9 would ignore them.
+    /// 8 on, the times of the TTL leases follow those of the keys.
     ExpiringPage(BackupPage, Vec<u64>),
     /// The same for `Changes`.
     ExpiringChanges(ChangesPage, Vec<u64>),

@@ -33,15 +33,15 @@ pub struct ChainPosition {
     pub marks: Vec<PartitionMark>,
 }
 
-/// What follows the format's byte, in `postcard`. Partitions are alike, so their differences are short as
-/// variable-length integers.
+/// What follows the format's byte, in `postcard`. Neighbouring partitions have similar numbers, so it stores
+/// their differences, which are short as variable-length integers.
 #[derive(Serialize, Deserialize)]
 struct StoredPosition {
     ring: RingId,
     restores: u64,
     repairs: Vec<u64>,
-    /// The index and the version offset of each partition minus those of the previous one, and its version
-    /// minus its watermark.
+    /// For each partition: its index minus that of the previous partition, the same for its version offset,
+    /// and its version minus its watermark. The *version offset* is the version minus the index.
     marks: Vec<(i64, i64, u64)>,
 }
 

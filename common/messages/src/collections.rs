@@ -66,6 +66,7 @@ impl Query {
 
     /// The query of one lease, whose cost depends on its keys only if they are needed.
     pub fn lease(lease: LeaseId, needs_keys: bool) -> Query {
+        // Every key has the empty prefix, so `LeaseOutside` then returns none.
         if needs_keys { Query::Lease(lease) } else { Query::LeaseOutside(lease, vec![Key::new(b"")]) }
     }
 }

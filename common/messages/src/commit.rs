@@ -80,8 +80,8 @@ pub struct PointRead {
     pub reservation: Option<ItemReservation>,
 }
 
-/// Follows a reserved prefix. No key that is UTF-8 has this byte. Mistaking another key for a prefix only
-/// makes writes wait.
+/// The byte that turns an entry of `ItemReservation::keys` into a prefix. No key that is UTF-8 has it.
+/// Mistaking another key for a prefix only makes writes wait.
 pub const ANY_SUFFIX: u8 = 0xff;
 
 /// The keys of a collection that a retried transaction is about to read.

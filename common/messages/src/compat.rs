@@ -94,6 +94,7 @@ impl Capability {
     }
 }
 
+/// The number of a release's protocol exceeds that of its level by this much.
 const PROTOCOL_OF_LEVEL_0: u32 = 2;
 
 /// A version of the peer protocol.

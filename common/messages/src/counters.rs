@@ -70,7 +70,7 @@ pub struct Totals {
     pub cut_aborts: u64,
     /// Checks of listed ranges that this node has coordinated, and that have found them unchanged.
     pub ranges_unchanged: u64,
-    /// Those that have ended in a conflict.
+    /// Checks of listed ranges that this node has coordinated, and that have ended in a conflict.
     pub ranges_changed: u64,
     /// Partitions whose check has failed at this leader only because it could not tell what had changed.
     pub range_gaps: u64,

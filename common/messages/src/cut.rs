@@ -1,5 +1,9 @@
 //! Snapshots for clients, and the cuts that they read. The same cuts serve the links of a chain of backups.
 //!
+//! A gateway asks one node, the *coordinator*, for a snapshot. The coordinator takes a cut in two phases: it
+//! has all leaders pin their partitions, and then has them confirm that those have not changed. Snapshots
+//! that wait together share one cut, and a *reader* is the number that tells them apart.
+//!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
 use crate::chain::{ChainCut, ChainPins};

@@ -12,7 +12,7 @@ use store::{Key, LeaseId};
 /// A key that matches, or may match.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// The key. Of the numbers, a plain key has only `mod_revision`, which is its version.
+    /// The key and its value. For a plain key, `mod_revision` is its version, and the other numbers are 0.
     pub item: CollectionItem,
     /// The encoded size of its value.
     pub value_bytes: u64,

@@ -45,9 +45,11 @@ pub struct Greeting {
     pub willingness: Willingness,
     /// The nodes that have left or were removed.
     pub retired: Vec<NodeId>,
-    /// Incremented whenever the level, `willingness` or `retired` changes.
+    /// The version of this state, which is incremented whenever the level, `willingness` or `retired`
+    /// changes.
     pub revision: u64,
-    /// Whether the sender has found that the receiver's `remembered` mark is in its history.
+    /// Whether the sender has found the mark that the receiver remembers of it in the history of its data
+    /// directory, which shows that the directory is no older copy.
     pub is_verified: bool,
     /// The boot token of the receiver to which the next two fields respond, or 0.
     pub echo: u64,

@@ -3,6 +3,11 @@
 //! A watch of [`WatchSource::Latest`] learns only which keys have changed. Its owner reads them, and those
 //! reads are linearizable, so no key goes back in time. A watch of a history gets the changes themselves.
 //!
+//! The server sends its core a `KeyWatch`, and gets `KeyChanges`. To answer, the core *polls* the nodes that
+//! lead the partitions, and each replies with *reports* on ranges of their logs. Each source has its own
+//! poll: `ChangePoll`, `HistoryPoll` or `TransactionPoll`. A *cursor* is a position's index in one partition.
+//! A watch that starts with the current values first *lists* them.
+//!
 //! Source: `docs/design/watches.md`.
 
 use core::ops::Range;
@@ -48,12 +53,13 @@ pub struct Demand {
     /// The most events to read in a partition in which the watch is behind, if that is not
     /// [`Demand::EVENTS_DEFAULT`]. With 0, the position stays where it is.
     pub events_max: BTreeMap<PartitionId, u32>,
-    /// The reply comes without events too, once one of these is met.
+    /// The reply comes as soon as one of these conditions is met, even if it has no events.
     pub awaited: BTreeMap<PartitionId, Awaited>,
 }
 
 impl Demand {
-    /// It is small, because a transaction can be delivered only when all its partitions are read equally far.
+    /// The default limit. It is small, because a transaction can be delivered only when all its partitions
+    /// are read equally far.
     pub const EVENTS_DEFAULT: u32 = 8;
 
     /// The most events to read in this partition.
@@ -62,12 +68,12 @@ impl Demand {
     }
 }
 
-/// What a watch waits for in one partition. Either of the two is worth a reply.
+/// What a watch waits for in one partition. It is met when either index is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Awaited {
-    /// That its position reaches this index.
+    /// The index that the watch's position has to reach.
     pub read: Option<Index>,
-    /// That the watermark reaches this index.
+    /// The index that the watermark has to reach.
     pub unlocked: Option<Index>,
 }
 
@@ -128,7 +134,7 @@ pub struct WatchPosition {
     /// For each partition, the last entry whose changes the watcher knows. Those outside its share have no
     /// meaning.
     pub indexes: Vec<Index>,
-    /// The partitions for which the index does not say everything.
+    /// The partitions in which the watch has stopped within an entry or a listing.
     pub progress: BTreeMap<PartitionId, Progress>,
 }
 
@@ -147,7 +153,7 @@ pub struct Progress {
     pub passed: u32,
     /// The keys or collections from this name on have yet to be listed, so their changes are left out.
     pub unlisted_from: Option<Key>,
-    /// The collection that comes before any other event.
+    /// A collection whose listing or revision has to be finished before any other event.
     pub unfinished: Option<Unfinished>,
     /// The collections that were listed again, each with the last entry that its listing includes.
     pub relisted: BTreeMap<Key, Index>,
@@ -193,8 +199,8 @@ pub struct KeyWatch {
     pub events_max: usize,
     /// Without a position, the reply has the current one and no changes.
     pub position: Option<WatchPosition>,
-    /// Asks only which partitions are unreachable. A probe has no position, and the position in its reply has
-    /// no meaning.
+    /// Asks only which partitions are unreachable. Such a request has no position, and the position in its
+    /// reply has no meaning.
     pub is_probe: bool,
     /// Only [`WatchSource::Transactions`] takes this into account.
     pub demand: Demand,
@@ -336,18 +342,18 @@ pub struct ChangePollReply {
     pub is_complete: bool,
 }
 
-/// The changes in one part of a partition's log.
+/// The changes in one range of a partition's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeReport {
     /// The partition.
     pub partition: PartitionId,
     /// Whether the sender leads it.
     pub is_leader: bool,
-    /// The entry before the part. It is after the poll's if the sender has forgotten changes.
+    /// The entry before the range. It is later than the poll's if the sender has forgotten changes.
     pub after: Index,
-    /// The last entry of the part.
+    /// The last entry of the range.
     pub up_to: Index,
-    /// Each key with the entry that last changed it in the part.
+    /// Each key with the entry that last changed it in the range.
     pub changes: Vec<(Index, Key)>,
 }
 
@@ -399,16 +405,16 @@ pub struct WatchReply {
     pub is_complete: bool,
 }
 
-/// The events in one part of a partition's log.
+/// The events in one range of a partition's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchReport {
     /// The partition.
     pub partition: PartitionId,
     /// Whether the sender leads it.
     pub is_leader: bool,
-    /// The entry before the part.
+    /// The entry before the range.
     pub after: Index,
-    /// The last entry of the part.
+    /// The last entry of the range.
     pub up_to: Index,
     /// The events, in order.
     pub events: Vec<WatchEvent>,
@@ -444,7 +450,7 @@ impl TransactionPoll {
 /// The reply to a [`TransactionPoll`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionReply {
-    /// The reports, without what their encoding lacks.
+    /// The reports. Their fields `watermark` and `placed` are not encoded, and travel in `notes`.
     pub reply: WatchReply,
     /// For each report, its watermark and what its events record about their transactions.
     pub notes: Vec<(Index, PlacedEntries)>,

@@ -11,7 +11,8 @@ use crate::message::Message;
 use crate::verify::VerifyMessage;
 use ring::PartitionId;
 
-/// A smaller message costs about as much as asking whether it is needed.
+/// From this size on, a message is not repeated blindly. Sending a smaller one again costs about as much as
+/// asking whether that is needed.
 pub const PAYLOAD_BYTES_MIN: usize = 1 << 10;
 /// The size limit of [`Class::Small`].
 pub const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -27,8 +28,8 @@ pub enum Lane {
     Log(PartitionId),
     /// A gateway's attempts in a partition.
     Attempts(PartitionId),
-    /// The replies whose size is up to this power of two. They need no order, but must not outnumber the
-    /// other lanes.
+    /// The replies whose size rounds up to 2 to this power. Replies need no order, but with a lane each they
+    /// would take most turns from the other lanes.
     Replies(u32),
     /// The snapshots of all partitions.
     Snapshots,
@@ -44,8 +45,9 @@ impl Lane {
             Message::Relay { messages, .. } => {
                 messages.first().map_or(Lane::Other, |first| Lane::of(first, wire_bytes))
             }
-            // Later entries must not overtake a request for hashes. Only one with a single slice can be
-            // large.
+            // Later log entries must not overtake a request to hash or list a replica. A request about one
+            // partition, which may be large, goes in that log's lane. One about several is small, and goes in
+            // the control lane.
             Message::Verify(message) => {
                 if let VerifyMessage::List { slice, .. } = &**message {
                     return Lane::Log(slice.partition);
@@ -188,7 +190,8 @@ pub struct LinkReport {
 /// different threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
-    /// It follows a new connection and each change of the backlog, and is repeated while there is a backlog.
+    /// Sent after a new connection and after each change of the backlog, and repeated while there is a
+    /// backlog.
     Report(LinkReport),
     /// A message of this lane is arriving in fragments. It is repeated while that lasts.
     Arriving(Lane),

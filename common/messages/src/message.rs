@@ -15,6 +15,8 @@
 //! | comparison of replicas | `Verify` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
+//! Variants are encoded by their positions, so they stand in the order in which they were added.
+//!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 
 mod protocol;
@@ -126,9 +128,9 @@ pub enum PartitionOp {
     Backup(Box<BackupOp>),
     /// Query plain keys.
     Keys(Box<KeyQuery>),
-    /// Stands for the repetition of a large `Execute`.
+    /// Sent instead of repeating a large `Execute`, which the leader may have already.
     Probe(WriteProbe),
-    /// Stands for `Scan` until the ring has that.
+    /// Sent instead of `Scan` until the ring has `Capability::Scan`.
     Find(Box<FindQuery>),
     /// Retired.
     TxRead(Retired),
@@ -522,7 +524,7 @@ pub enum Message {
     ChangePoll(Box<ChangePoll>),
     /// Replies to a `ChangePoll`.
     ChangePollReply(Box<ChangePollReply>),
-    /// Stands for `Scan` until the ring has that.
+    /// Sent instead of `Scan` until the ring has `Capability::Scan`.
     Sweep(Box<SweepRequest>),
     /// Replies to a `Sweep`.
     SweepReply(Box<SweepReply>),
@@ -560,11 +562,12 @@ pub enum Message {
     HistoryPoll(Box<HistoryPoll>),
     /// Replies to a `HistoryPoll`.
     HistoryPollReply(Box<WatchReply>),
-    /// Names a ring with data that has lost a member at the address of another ring's founder. That ring
-    /// sends it to the founder, which yields, and passes it on to its own members and to the nodes that ask
-    /// to join. One that names its receiver withdraws the claim.
+    /// Tells a ring that was created by accident about the older ring to which it has to yield. The older
+    /// ring has data, and has lost a member at the address of the newer ring's founder. It sends this to that
+    /// founder, which yields, and passes the message on to its own members and to the nodes that ask to join.
+    /// A message that names the receiver and its own ring says that the older ring was dissolved.
     OlderRing {
-        /// There are none yet.
+        /// No option is defined yet.
         options: Options<()>,
         /// The older ring.
         ring: RingId,
@@ -580,7 +583,7 @@ pub enum Message {
     /// Moves partitions into a shared log or out of it. The log's Paxos messages are `Log` messages with its
     /// id.
     SharedLog {
-        /// There are none yet.
+        /// No option is defined yet.
         options: Options<()>,
         /// The shared log.
         log: PartitionId,

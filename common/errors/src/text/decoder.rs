@@ -64,8 +64,8 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Replaces `text` by that of the next chunk. After an error it has what precedes the flaw, and no chunk
-    /// may follow.
+    /// Decodes the next chunk into `text`, which it clears first. After an error, `text` has what precedes
+    /// the flaw, and no chunk may follow.
     pub fn decode(&mut self, chunk: &[u8], is_last: bool, text: &mut String) -> Result<(), Undecodable> {
         let room = self.0.max_utf8_buffer_length_without_replacement(chunk.len());
         text.clear();

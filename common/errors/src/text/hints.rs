@@ -42,7 +42,7 @@ pub fn toml_cause(text: &str, span: Option<Range<usize>>, message: &str) -> Stri
         Some(at) => look_alike_hint(line, at),
         None => look_alike_hint(text, before.len()),
     };
-    // The parser describes the number that such text is not.
+    // For an unquoted value such as `10.2.1.3:8000`, the parser's own message is about a malformed number.
     let is_bare = |value: &str| {
         value.trim_start().starts_with(|c: char| c.is_ascii_alphanumeric() || "/.~:".contains(c))
     };

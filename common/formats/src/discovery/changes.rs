@@ -10,6 +10,7 @@ use std::hash::DefaultHasher;
 
 /// Names with the same remainder of their hash share a revision.
 const BUCKETS: u64 = 1 << 14;
+/// The most changes that `RecentChanges` keeps.
 const LOG_ENTRIES_MAX: usize = 1024;
 
 /// The revision of the last change, by name.

@@ -35,7 +35,8 @@ pub struct Heartbeat {
     /// Named values for clients.
     #[serde(default)]
     pub meta: BTreeMap<String, String>,
-    /// That of the last reply. With 0, the reply has every check that was registered before this request.
+    /// The `version` of the last reply. With 0, the reply has every check that was registered before this
+    /// request.
     #[serde(default)]
     pub version: u64,
     /// The results that differ from the ring's states.
@@ -74,7 +75,7 @@ pub struct HeartbeatReply {
     /// `checks`.
     #[serde(default)]
     pub is_out_of_service: bool,
-    /// They come with `checks`, unless they are too large.
+    /// What is registered on the host. It comes with `checks`, unless it is too large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records: Option<HostRecords>,
 }
@@ -82,7 +83,7 @@ pub struct HeartbeatReply {
 /// What is registered on a host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRecords {
-    /// Where they were read.
+    /// The period of the registry in which these records were read.
     pub history: RegistryHistory,
     /// The ring's datacenter.
     pub datacenter: String,
@@ -98,7 +99,7 @@ pub struct HostRecords {
 pub struct RegistryHistory {
     /// The ID of the ring.
     pub ring: u64,
-    /// The upper half of the registry's revision, which a restore and a salvage raise.
+    /// The registry's revision divided by `VersionScale::period`. A salvage raises it.
     pub epoch: u64,
 }
 

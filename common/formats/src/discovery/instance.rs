@@ -1,4 +1,9 @@
 //! A service instance with its node and its checks, in the same form however it was registered.
+//!
+//! `kvnode register` writes an *entry*, a key in the collection `services` that exists while the instance is
+//! healthy. With `--keep-failing` it also writes a *report* to the registry, which has the states of the
+//! checks and stays while they fail. An instance that is registered over HTTP has records in the registry
+//! instead.
 
 use super::details::Details;
 use super::records::{CHECKS_MAX, CheckRecord, NodeRecord, Report, ReportedCheck, ServiceRecord, Status};
@@ -87,7 +92,7 @@ impl Instance {
         Instance { origin: Origin::Entry, ..Instance::of_report(key, (name, address), &report) }
     }
 
-    /// Its machine is its IP address, and its ID is its key.
+    /// The instance of a report. Its machine is its IP address, and its ID is its key.
     pub(super) fn of_report(
         key: &str,
         (name, address): (&str, SocketAddr),
@@ -163,7 +168,8 @@ impl Instance {
         }
     }
 
-    /// Where clients reach it: at an IP address, or else at a host name.
+    /// Where clients reach it: at an IP address, or else at the host name in `Err`, which is empty if no
+    /// address is known.
     pub fn host(&self) -> Result<IpAddr, &str> {
         let text = match (self.service().address.as_str(), &self.machine.stored) {
             ("", None) => return self.service().agent_address.ok_or(""),

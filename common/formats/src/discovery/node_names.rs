@@ -2,7 +2,7 @@
 
 use rpds::RedBlackTreeSetSync;
 
-/// The names, each after the key by which it is sorted.
+/// Pairs of a name's `sort_key` and the name itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeNames(RedBlackTreeSetSync<(Vec<u8>, String)>);
 

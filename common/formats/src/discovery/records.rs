@@ -2,6 +2,9 @@
 //! (`docs/design/registry.md`).
 //!
 //! Data directories and backups contain them, so they are a stored format. The files in `golden` pin it.
+//!
+//! A *node* here is Consul's word for a machine with services. A *runner* is a node of the ring that runs
+//! checks, and a *probe* says how to run one.
 
 use core::time::Duration;
 use serde::de::DeserializeOwned;

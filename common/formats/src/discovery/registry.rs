@@ -1,5 +1,9 @@
 //! The registry at one revision: its records, and the instances that they describe, by service name.
 //!
+//! A *node* here is Consul's word for a machine with services. The *owner* of a check is its instance, or its
+//! node if the check has no instance. A node's `Id` has an empty `local`. The *index* of a service is the
+//! revision of its last change, for which Consul's blocking queries wait.
+//!
 //! Invariants:
 //! 1. The instances depend only on the records, not on the order in which those were applied.
 //! 2. [`Registry::index_of`] rises whenever an instance of that service, or one of its checks, changes. A new
@@ -66,13 +70,14 @@ pub struct Registry {
     pub probes: Table<ProbeRecord>,
     /// The processes that run them.
     pub runners: Table<Marker>,
-    /// A revision since which those have not changed.
+    /// A revision since which `runners` has not changed.
     pub runners_changed_at: u64,
     /// The size of the instances that were registered over HTTP, with their checks.
     pub instance_usage: Usage,
     /// The size of all keys with the prefix of reports, valid or not.
     pub report_usage: Usage,
-    /// One instance for each name and list of tags. Reports that need an entry are left out.
+    /// One instance for each name and list of tags. Reports that count only beside an entry are left out; see
+    /// [`Instance::needs_entry`].
     pub one_per_tags: Representatives<Instance>,
     /// Likewise, one for each machine.
     pub one_per_machine: Representatives<Instance>,
@@ -83,11 +88,11 @@ pub struct Registry {
     /// The nodes on which a check has become critical, or has been removed.
     pub recent_failures: RecentChanges,
     reports: Table<Report>,
-    /// The id of an instance or a node, with the ID of each of its checks.
+    /// Each owner, with the ID of each of its checks.
     check_ids: RedBlackTreeSetSync<(Id, String)>,
-    /// Those that have a record or a check.
+    /// The nodes that have a record or a check, by name.
     machines: RedBlackTreeMapSync<String, Arc<Machine>>,
-    /// By lowercase name.
+    /// The services, by lowercase name.
     groups: RedBlackTreeMapSync<String, Group>,
     by_facet: RedBlackTreeMapSync<(Facet, (Origin, Id)), Arc<Instance>>,
     failing_machines: RedBlackTreeSetSync<String>,
@@ -238,8 +243,8 @@ impl Registry {
         self.check(check).is_some_and(|check| check.status() != Status::Critical)
     }
 
-    /// The checks of an instance, or those of a node itself. The health of a host does not count towards
-    /// their limit.
+    /// The checks of an instance, or those of a node itself. There may be one more than `CHECKS_MAX`, because
+    /// the health of a host does not count towards that limit.
     pub fn checks_of(&self, owner: &Id) -> Vec<Check> {
         let ids = self.check_ids.range((owner.clone(), String::new())..).take_while(|(of, _)| of == owner);
         ids.filter_map(|(_, local)| self.check(&Id::new(&owner.node, local))).take(CHECKS_MAX + 1).collect()
@@ -317,7 +322,8 @@ impl Registry {
         }
     }
 
-    /// Collects the instances and nodes that have to be built again.
+    /// Applies one record to its table, and adds to `owners` the instances and nodes that have to be built
+    /// again.
     fn apply_record(&mut self, item: &CollectionItem, owners: &mut BTreeSet<Id>) {
         if let Some(instance) = item.key.as_bytes().strip_prefix(Kind::Report.prefix().as_bytes()) {
             let bytes = item.value.as_ref().map_or(0, |value| record_bytes(&item.key, value));
@@ -369,8 +375,8 @@ impl Registry {
         let before = self.owner_of(id);
         let old = self.checks.apply(id, item, &mut self.space);
         let after = self.owner_of(id);
-        // Clients put a time or a load into each heartbeat, which must not wake every watcher of their
-        // service.
+        // Clients put a time or a load into the output of each heartbeat, which must not wake every watcher
+        // of their service. So the owner is built again here, and its index stays (invariant 2).
         if let (Some(old), Some(new), Some(owner)) = (old, self.checks.get(id), &after)
             && old.record.ttl_s.is_some()
             && old.record.output != new.record.output
@@ -427,6 +433,7 @@ impl Registry {
             self.failing_machines.insert_mut(name.clone());
         }
         let is_empty = stored.is_none() && checks.is_empty();
+        // The machine appears or disappears.
         if is_empty == self.machines.contains_key(&name) {
             self.listed_at = self.revision;
         }
@@ -453,6 +460,7 @@ impl Registry {
         self.list(&stored.record.name, (Origin::Http, id.clone()), Some(instance));
     }
 
+    /// Adds an instance to `by_facet` and to the representatives, or removes it from them.
     fn index(&mut self, position: &(Origin, Id), instance: &Arc<Instance>, is_present: bool) {
         for facet in failures(&instance.checks).chain([Facet::Node(instance.machine.name.clone())]) {
             if is_present {

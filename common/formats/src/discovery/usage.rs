@@ -20,7 +20,8 @@ fn service_of(key: &[u8]) -> Key {
 }
 
 impl Usage {
-    /// Replaces the charge for a record. `key` starts with the name of its service.
+    /// Replaces the charge for a record, or removes it if `bytes` is 0. `key` starts with the name of the
+    /// record's service.
     pub(super) fn set(&mut self, record: &Key, key: &[u8], bytes: usize) {
         if let Some((service, old)) = self.by_record.get(record).cloned() {
             self.by_record.remove_mut(record);

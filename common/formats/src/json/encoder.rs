@@ -100,6 +100,7 @@ impl<'de> Visitor<'de> for &mut Encoder {
         let (object, mut last) = (self.builder.begin_object(), None);
         while let Some(kind) = members.next_key_seed(Name(&mut self.builder))? {
             if kind == NameKind::Number && last.is_none() {
+                // This is a number and no object, so what was written of the object is taken back.
                 self.builder.truncate(object);
                 self.put(number(&members.next_value::<String>()?));
                 return Ok(());
@@ -138,7 +139,9 @@ struct Name<'a>(&'a mut Builder);
 #[derive(PartialEq)]
 enum NameKind {
     Plain,
+    /// `NUMBER_KEY`, under which serde_json passes a number as an object.
     Number,
+    /// `$bytes` or `$hex`. An object with only such a member stands for bytes or an integer.
     Tag,
 }
 

@@ -4,8 +4,9 @@ use super::Closure;
 use ring::members::Impairment;
 use ring::{NodeRef, PartitionId};
 
-/// The lasting faults of a ring. All but `partitions_unserved` and `awaited_without_room` are about the whole
-/// ring, from its members' gossip.
+/// The lasting faults of a ring. Most fields are about the whole ring, from its members' gossip, and the
+/// others name this node. `partitions_awaited`, `partitions_without_quorum` and `tolerated_failures` are
+/// fields of `NodeStatus`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AvailabilityStatus {
     /// Running members that cannot store what they are sent, this node included. They do not count towards

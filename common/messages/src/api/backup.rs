@@ -110,8 +110,8 @@ pub enum BackupReply {
         entries_estimate: u64,
         /// The partitions that a partial backup leaves out.
         missing: PartitionSet,
-        /// The transactions that hold locks in the other partitions, and whose decision is in one of those.
-        /// Their pending writes are left out.
+        /// The number of transactions that hold locks in the saved partitions, and whose decision is in a
+        /// missing one. Their pending writes are left out.
         undecided_transactions: u64,
     },
     /// Some entries, in no particular order.

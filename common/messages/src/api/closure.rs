@@ -6,7 +6,8 @@ use ring::RingId;
 /// backups, of which a node that has yielded takes only partial ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closure {
-    /// The node has created its ring by accident, and an older one has claimed it. The core decides this.
+    /// The node has created its ring by accident, and has yielded to an older ring. The core decides this by
+    /// itself.
     Yielded {
         /// The older ring.
         to: RingId,

@@ -45,7 +45,7 @@ pub struct LayoutReport {
     pub wanted: Layout,
     /// Whether this request has changed the number of copies or the rule.
     pub is_changed: bool,
-    /// Why it has not, or would not.
+    /// Why the layout was not changed, or in a dry run would not be.
     pub refusal: Option<LayoutRefusal>,
     /// How many zones the placement of `before` can lose, if `wanted` differs and every holder has a zone.
     pub tolerated_zones_before: Option<usize>,

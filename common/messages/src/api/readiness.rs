@@ -1,5 +1,9 @@
 //! The conditions of readiness that follow from a node's status. The server and the simulator both judge by
 //! them.
+//!
+//! A node that has just started is ready only once it has its replicas, so that a rolling restart can wait
+//! for that. It is *excused* from waiting for replicas that a lasting fault holds back, or it would never be
+//! ready.
 
 use super::{Closure, Impairment, NodeStatus, Phase};
 
@@ -40,7 +44,8 @@ impl NodeStatus {
         self.impairment().is_some() || self.durability.partitions_recovering <= excused
     }
 
-    /// The partitions of which too many members are known to be down.
+    /// The partitions without a quorum because too many of their members are known to be down, as opposed to
+    /// those that only lack a leader.
     pub fn partitions_without_voters(&self) -> usize {
         self.partitions_without_quorum.saturating_sub(self.availability.partitions_unclaimed)
     }

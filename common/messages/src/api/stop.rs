@@ -23,8 +23,8 @@ pub struct StopReport {
     pub members_staying: usize,
     /// The partitions of which it was a member.
     pub replicas: usize,
-    /// Those of them that have no quorum without it.
+    /// The part of `replicas` that has no quorum without it.
     pub without_quorum: usize,
-    /// Those of them that have no other live member.
+    /// The part of `replicas` that has no other live member.
     pub last_copies: usize,
 }

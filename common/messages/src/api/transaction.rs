@@ -36,12 +36,12 @@ pub struct TxRequest {
     pub reserved_keys: BTreeSet<Key>,
     /// The prefixes of the plain keys that the caller is going to list after this call.
     pub listed_prefixes: Vec<Key>,
-    /// Those of them at which the call waits for its turn. See [`TxRequest::reserve`].
+    /// Those of `listed_prefixes` at which the call waits for its turn. See [`TxRequest::reserve`].
     pub reserved_prefixes: Vec<Key>,
     /// Makes this a commit with a point. `commit` must then be set, and `op` must not.
     pub once: Option<Box<OnceCommit>>,
-    /// Makes a commit with a point record its id although it has no key. Only the sending that records it
-    /// gets a `next_point`.
+    /// Makes a commit with a point record its id although it has no key, which is how a ticket is used up.
+    /// Only the sending that records the id gets a `next_point`.
     pub records_id: bool,
     /// Whether the log has versions that the client has only named. Unlike a read, such a version may never
     /// have been current.

@@ -29,7 +29,7 @@ impl TxRequest {
         changes.map(|step| &step.key).chain(self.log.written_keys())
     }
 
-    /// Whether there is such a key.
+    /// Whether it may write a plain key.
     pub fn may_write(&self) -> bool {
         self.possible_writes().next().is_some()
     }
@@ -110,6 +110,8 @@ impl TxLog {
             ChangeOutcome::Write(new) => {
                 let answered = new.clone().filter(|_| change.returns_value());
                 let (is_first_write, ttls) = (entry.write.replace(new).is_none(), &mut self.trailer.ttls);
+                // `ttls` has no entry for a write that removes the TTL. So a missing entry means "keep" only
+                // before the key's first write.
                 let before = ttls.remove(&step.key).or(is_first_write.then_some(WriteTtl::Keep));
                 ttls.extend(ttl_after(change, before).map(|ttl| (step.key.clone(), ttl)));
                 Reply::Changed { version: 0, value: answered }

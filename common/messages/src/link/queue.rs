@@ -4,6 +4,9 @@
 //! batch under way, it calls [`SendQueue::begin`]. It then writes one fragment of the batch, and calls
 //! [`SendQueue::advance`].
 //!
+//! Each class has a *virtual time*, which advances by the cost of the bytes that it sends, and the class with
+//! the lowest goes next. A class that was idle starts at the queue's virtual time, so it saves up no share.
+//!
 //! Invariants:
 //! 1. The messages of a lane leave in order, and the lanes of a class take turns.
 //! 2. Each class has at most one batch under way, which bounds what the receiver has to reassemble.
@@ -30,8 +33,8 @@ const SNAPSHOT_BATCH_BYTES: usize = 64 << 10;
 /// A report names this many lanes of each class.
 const REPORTED_LANES_MAX: usize = 64;
 
-/// The bounds of a send queue. The core produces entries and snapshots only while there is room, so what
-/// reaches them is a burst of attempts or replies, or relayed traffic.
+/// The bounds of a send queue. The core produces entries and snapshots only while there is room, so only a
+/// burst of attempts or replies, or relayed traffic, reaches these bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueLimits {
     /// A message is refused while its class and the more urgent ones have this backlog.
@@ -45,8 +48,8 @@ struct QueuedMessage<T> {
     message: Message,
     attachment: T,
     wire_bytes: usize,
-    /// The class whose backlog includes it. A small message that waits for a large one must not hold back
-    /// other lanes.
+    /// The class whose backlog includes it. A small message behind a large one of its lane counts towards the
+    /// large one's class, so that it does not hold back the small messages of other lanes.
     charged_to: Class,
     since: Time,
 }
@@ -69,6 +72,7 @@ struct BatchProgress {
 
 #[derive(Debug, Default)]
 struct ClassQueue {
+    /// The lanes that wait, in the order in which they get their next batch.
     turns: VecDeque<Lane>,
     under_way: Option<BatchProgress>,
     backlog_bytes: usize,
@@ -131,7 +135,8 @@ impl<T> SendQueue<T> {
     #[inline]
     pub fn may_bypass(&self, message: &Message, wire_bytes: usize) -> bool {
         let lane = Lane::of(message, wire_bytes);
-        // A small reply that is written at once arrives before its attempt times out.
+        // A large answer has to be queued, so that `repeats` learns of it. A reply of the small class need
+        // not be, because it arrives before its attempt times out.
         self.is_empty()
             && Class::of(lane, wire_bytes) <= Class::Small
             && (wire_bytes < PAYLOAD_BYTES_MIN

@@ -10,10 +10,11 @@ use paxos::{Ballot, Index, PaxosBody};
 use ring::{NodeId, PartitionId, Time};
 use std::collections::{BTreeSet, VecDeque};
 
-/// A request that arrives this long after its answer was written has not crossed it, so the receiver has
-/// dropped it.
+/// A repeated request that arrives within this time after its answer was written may have crossed that
+/// answer. A later one shows that the answer was lost, so another is sent.
 const CROSSING_TIME: Duration = Duration::from_millis(1500);
 
+/// Identifies a request, and is the same for its repetitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Question {
     Operation(u64),
