@@ -1,4 +1,8 @@
 //! The protobuf records of a delta's changes. Like the other records, none has a repeated or recursive field.
+//!
+//! A change puts or deletes an entry, or belongs to a *list*, which names all that exists in a scope, such as
+//! the keys of a partition. A list *keeps* the unchanged entries, and the scope's other older entries are
+//! gone.
 
 use crate::ExpiryTimes;
 use crate::schema::Entry;
@@ -67,7 +71,7 @@ enum Kind {
     ListLeases(Bytes),
 }
 
-/// A collection alone stands for its quota.
+/// The name of an entry. A key alone is a plain key, and a collection alone stands for its quota.
 #[derive(Clone, PartialEq, Message)]
 struct Name {
     #[prost(bytes = "bytes", optional, tag = "1")]

@@ -59,7 +59,7 @@ pub enum FileError {
 }
 
 impl FileError {
-    /// The error of a reader or writer that has diagnosed it itself.
+    /// The diagnostic inside an IO error, if the underlying reader or writer has already made one.
     pub fn carried(&self) -> Option<&Diagnostic> {
         self.inner()
     }

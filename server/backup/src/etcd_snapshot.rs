@@ -64,6 +64,7 @@ impl EtcdSnapshot {
         while !self.is_read {
             let offset = input.offset;
             let line = input.line(LINE_BYTES_MAX)?;
+            // The first empty line begins the padding.
             if line == b"\n" {
                 let padding = input.offset.next_multiple_of(PADDED_TO_BYTES) - input.offset;
                 input.take(usize::try_from(padding).unwrap_or_default())?;

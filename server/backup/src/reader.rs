@@ -60,6 +60,7 @@ impl<'a> Reader<'a> {
         let mut start = Vec::new();
         Read::take(&mut source, START_BYTES).read_to_end(&mut start)?;
         let mut input = Input::new(Box::new(Read::chain(Cursor::new(start.clone()), source)));
+        // A file that ends within the magic counts as a backup, and is reported as truncated.
         let layout = if start.starts_with(&MAGIC) || MAGIC.starts_with(&start) {
             let format = read_preamble(&mut input)?;
             let block = Block::read(&mut input)?;

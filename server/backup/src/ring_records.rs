@@ -6,7 +6,7 @@ use prost::Message;
 
 /// The prefix of the keys of index definitions, which every restore brings back.
 pub const INDEX_PREFIX: &[u8] = b"index/";
-/// The same for the rules of the history.
+/// The prefix of the keys of history rules, which every restore brings back too.
 pub const HISTORY_PREFIX: &[u8] = b"history/";
 
 /// The collection, the prefix and the field in the key of an index definition.

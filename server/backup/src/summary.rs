@@ -33,7 +33,7 @@ pub struct Summary {
     pub has_more_collections: bool,
     /// The highest version or revision in the header or any entry.
     pub version_max: u64,
-    /// The highest in any entry.
+    /// The highest version or revision in any entry, without that of the header.
     pub entry_version_max: u64,
     /// The longest key or collection name.
     pub key_bytes_max: usize,
@@ -130,6 +130,7 @@ fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, File
                 }
             })?,
         }
+        // Format 1 has no quotas.
         if all.quotas > 0 && reader.format() < Some(FULL_FORMAT) {
             return Err(block.damaged("an entry is of an unknown kind"));
         }

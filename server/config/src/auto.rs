@@ -72,10 +72,12 @@ impl AutoAddress {
     }
 }
 
-/// Returns `source`, unless it belongs to the default route and the hostname maps to another network.
+/// Returns `source`, unless it is also the `default` route's source and the hostname has another address
+/// among `named`. The default route may then be the one for egress.
 fn pick(source: IpAddr, why: AddressReason, default: Option<IpAddr>, named: &[IpAddr]) -> AutoAddress {
     let is_default_route = default == Some(source);
-    // A join address behind the default route is evidence for that address. Having no join address is not.
+    // A source that the hostname maps to stays only if it leads to a join address. Without a join address,
+    // nothing shows that peers can reach it.
     let may_stay = named.contains(&source) && why != AddressReason::DefaultRoute;
     let other = named.iter().find(|ip| **ip != source && ip.is_ipv4() == source.is_ipv4());
     match other {

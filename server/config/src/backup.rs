@@ -125,7 +125,7 @@ pub struct StandbySettings {
     pub location: Location,
     /// The source, if the user has named it.
     pub ring: Option<RingId>,
-    /// The wait before each step, in which a test can strike. No flag sets this.
+    /// A pause before each step of the standby, in which a test can inject a fault. No flag sets this.
     pub step_pause: Option<Duration>,
 }
 

@@ -9,8 +9,8 @@ const PING: &str = "ping-interval";
 const SUSPECT: &str = "suspect-after";
 const DEAD: &str = "dead-after";
 
-/// Adjusts the unset ones so that `ping-interval` < `suspect-after` < `dead-after`, in the defaults' ratio of
-/// 5 : 10 : 18.
+/// Adjusts those of the three timeouts that the user has not set, so that `ping-interval` < `suspect-after` <
+/// `dead-after`, in the defaults' ratio of 5 : 10 : 18.
 pub(super) fn fit_failure_detector(layers: &mut Layers) {
     let read = |name| parse::duration(layers.get(name).0).ok().filter(|time| !time.is_zero());
     // An invalid value is reported when the settings are checked.

@@ -28,8 +28,8 @@ const OTHER_VARIABLES: &[&str] = &[
     "KVNODE_TOKEN",
     "KVNODE_TOKEN_FILE",
 ];
-/// Variables that were added after 0.3. A node that started with a similar name in its environment must still
-/// start.
+/// Variables that were added after 0.3. A similar name is no error, because a node that ran with it before
+/// the variable existed must still start.
 const NEWER_VARIABLES: &[&str] = &[
     "KVNODE_BACKUP_CONTINUOUS",
     "KVNODE_BACKUP_EVERY",
@@ -103,8 +103,8 @@ pub fn env_value<'a>(env: &'a BTreeMap<String, String>, name: &str) -> Option<&'
     env.get(name).map(|v| trimmed(v)).filter(|v| !v.is_empty())
 }
 
-/// The container image's default for a setting that has no value. With `is_emptied`, a variable or file key
-/// for it is empty.
+/// The container image's default for a setting that has no value. `is_emptied` says that the user has given
+/// the setting an empty value.
 pub(super) fn image_default(
     setting: &str,
     is_emptied: bool,
@@ -163,6 +163,7 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Di
                 format!("did you mean {near}? Otherwise: unset {}", shell_word(name)),
             ));
         }
+        // A name that begins or ends with a foreign word does not even get a warning.
         let words = || rest.split('_');
         if ![words().next(), words().next_back()]
             .into_iter()

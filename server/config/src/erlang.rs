@@ -12,7 +12,8 @@ use std::path::PathBuf;
 const DEFAULT_COOKIE: &str = "chocolate chip cookie";
 /// Names and cookies are atoms.
 const ATOM_BYTES_MAX: usize = 255;
-/// Leaves room for `@` and any IP address.
+/// The longest part of a node name before the `@`, which Erlang calls the alive name. It leaves room for any
+/// IP address as the host.
 const ALIVE_BYTES_MAX: usize = 200;
 
 /// The secret that Erlang clients must know. It is never printed.
@@ -30,7 +31,7 @@ impl Cookie {
         self.0 == DEFAULT_COOKIE
     }
 
-    /// Java and Erlang would encode other characters differently.
+    /// Accepts only printable ASCII, because Java and Erlang would encode other characters differently.
     fn parse(text: &str) -> Result<Cookie, String> {
         let is_valid =
             (1..=ATOM_BYTES_MAX).contains(&text.len()) && text.bytes().all(|b| matches!(b, b' '..=b'~'));

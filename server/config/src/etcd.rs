@@ -9,7 +9,8 @@ use std::net::SocketAddr;
 
 /// The most addresses in `--etcd-listen`.
 const LISTENERS_MAX: usize = 256;
-/// The check for overlapping writes compares each put with each deletion, in one step of the event loop.
+/// The most that `--etcd-txn-ops-max` allows. The check for overlapping writes compares each put with each
+/// deletion, in one step of the event loop.
 const OPERATIONS_CEILING: usize = 4096;
 /// etcd has the same minimum.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -6,7 +6,7 @@ use errors::text::{decode, toml_cause, trimmed};
 use errors::{Diagnostic, FILE_KEY_UNKNOWN};
 use std::path::Path;
 
-/// Reads and parses the file at `path`. One of Scalaris' may also yield a warning.
+/// Reads and parses the file at `path`. A file in Scalaris' format may also yield a warning.
 pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnostic> {
     let display_path = path.display().to_string();
     let bytes = std::fs::read(path).map_err(|e| {

@@ -3,18 +3,21 @@
 use core::num::NonZero;
 use rustix::process::{Resource, getrlimit};
 
-/// The most that can be asked for. They take half of the file descriptors that are kept from clients.
+/// The most threads that can be asked for. So many take half of the file descriptors that the node reserves
+/// for itself.
 const THREADS_MAX: usize = 32;
-/// The most that `auto` starts. They bring more requests than the core's thread can handle.
+/// The most threads that `auto` starts. So many already bring more requests than the core's thread can
+/// handle.
 const AUTO_THREADS_MAX: usize = 8;
-/// A thread needs a few file descriptors, which must be a small part of the limit.
+/// `auto` starts at most one thread for each so many allowed open files, because a thread needs a few itself.
 const FILES_PER_THREAD: u64 = 128;
 
 pub(super) fn parse(text: &str) -> Result<usize, String> {
     if text.eq_ignore_ascii_case("auto") {
         // This respects the CPU affinity and the cgroup's quota.
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
-        // Each thread's heap reserves address space. The node raises its limit on open files to the maximum.
+        // Each thread's heap reserves address space, so a limit on that means no threads. For open files, the
+        // hard limit counts, because the node raises its soft limit to it.
         let has_space = getrlimit(Resource::As).current.is_none();
         return Ok(if has_space {
             auto(cpus, getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX))

@@ -130,7 +130,8 @@ fn directives(text: &str) -> Vec<&str> {
 }
 
 /// Normalizes a filter to the syntax of `Targets`. Span filters are dropped, since this program has no spans.
-/// If other programs read the same value (`is_shared`, for `RUST_LOG`), unknown module names are accepted.
+/// For example, `WARNING,dht=dbg` becomes `warn,dht=debug,kvnode::start=info`. If other programs read the
+/// same value (`is_shared`, for `RUST_LOG`), unknown module names are accepted.
 pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
     let (mut default_level, mut modules, mut is_about_us) = (None, Vec::new(), false);
     for part in directives(text) {
@@ -146,6 +147,8 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
         }
         let name = target.split(['[', ':']).next().unwrap_or_default().trim();
         let is_own = name.is_empty() || own_crates().any(|own| own == name);
+        // A lone unknown word is probably a misspelt level, and a name near one of ours a misspelt crate. Any
+        // other name may be a library's.
         if !is_own
             && !is_shared
             && (word.is_empty() && !target.contains("::") || suggestion(name, OTHER_CRATES).is_some())

@@ -55,7 +55,7 @@ pub fn listen(text: &str, port: u16) -> Result<Listen, String> {
     socket_addr(text, port).map(Listen::Addr)
 }
 
-/// An IP address with or without a port, and with a zone (`fe80::3%eth0`) if it has one.
+/// An IP address with or without a port, and with an IPv6 zone (`fe80::3%eth0`) if it has one.
 pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
     if let Some((address, rest)) = text.split_once('%') {
         return zoned(text, address, rest, port);
@@ -199,7 +199,7 @@ pub(super) fn per_million(text: &str) -> Result<u32, String> {
     if all > 1_000_000 { Err(wrong()) } else { Ok(all) }
 }
 
-/// A zone's name, or none.
+/// The name of a failure domain, or `None` for an empty text.
 pub(super) fn zone(text: &str) -> Result<Option<ring::Zone>, String> {
     let name = Some(text.to_owned()).filter(|name| !name.is_empty());
     name.map(ring::Zone::try_from).transpose().map_err(|e| format!("\"{text}\" is not valid: {e}"))

@@ -1,7 +1,7 @@
-//! The ways in which a node's settings keep strangers out, and the refusal of an empty setting that leaves
-//! one of them off, or leaves the node without its ring or its backups.
+//! The *safeguards* by which a node's settings keep strangers out, and the check for empty settings.
 //!
-//! A shell turns a missing file or variable into an empty value, so such a value is taken for a mistake.
+//! A shell turns a missing file or variable into an empty value. Such a value is therefore refused if it
+//! would leave a safeguard off, or leave the node without its ring or its backups.
 
 use crate::security::TlsMode;
 use crate::{Layers, parse};
@@ -67,8 +67,8 @@ impl Safeguard {
 }
 
 /// Fails if a node would lack a protection, its ring or its backups because a flag, variable or line is
-/// empty. This is apart from parsing the settings, which commands also do to find a node that is already
-/// running.
+/// empty. The check is not part of parsing the settings, because commands also parse them to find a node that
+/// is already running.
 pub fn refuse_empty(layers: &Layers) -> Result<(), Diagnostic> {
     let is_set = |name: &&str| !layers.get(name).0.is_empty();
     let off = Safeguard::ALL.into_iter().filter(|safeguard| !safeguard.is_on(layers));

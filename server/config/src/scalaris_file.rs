@@ -37,6 +37,7 @@ pub fn parse(bytes: &[u8], path: &str) -> Result<(FileValues, Option<String>), D
     let factor = entries.get("replication_factor", ConfigTerm::integer)?;
 
     let mut values = FileValues::new();
+    // A setting is set only if the file has one of `keys`, and gets the line of the first as its origin.
     let mut set = |name, text: String, keys: &[&str]| {
         if let Some((_, line)) = keys.iter().find_map(|key| entries.by_key.get(*key)) {
             values.insert(name, (text, Origin::File { path: path.to_owned(), line: *line }));

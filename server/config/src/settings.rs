@@ -303,7 +303,8 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         log_bytes_max: memory_bytes_max / 4,
         history_retention: checked(layers, "history-retention", retention)?,
         history_bytes_max,
-        // Otherwise small revisions could not use a larger size.
+        // The limit on revisions grows with that on bytes, or a history of small revisions could not use a
+        // larger `--history-bytes-max`.
         history_revisions_max: defaults
             .history_revisions_max
             .saturating_mul(history_bytes_max.div_ceil(defaults.history_bytes_max)),

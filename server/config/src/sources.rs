@@ -40,8 +40,8 @@ impl Sources {
 pub fn is_private(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
-            // Overlays also use the ranges for carrier-grade NAT (RFC 6598), for benchmarks (RFC 2544) and of
-            // class E.
+            // VPNs and container networks also use the ranges for carrier-grade NAT (RFC 6598), for
+            // benchmarks (RFC 2544) and of class E.
             let is_overlay =
                 matches!(ip.octets(), [100, 64..=127, ..] | [198, 18 | 19, ..] | [240..=255, ..]);
             ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_overlay

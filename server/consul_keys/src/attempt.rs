@@ -38,8 +38,8 @@ pub async fn run<B: Backend>(
         return Ok(Attempted::TooManyKeys(draft.slots.len()));
     }
     let Some(edited) = backend.edit(CollectionEdit::Txn(txn)).await? else {
-        // The sessions exist, so the lease of a lock delay has ended, and its session cannot be renewed any
-        // more.
+        // The edit names a lease that is gone. The comparisons show that the sessions exist, so it is the
+        // lease of a lock delay, and its session cannot be renewed any more.
         let locks = operations.iter().enumerate().filter_map(|(position, operation)| {
             let Verb::Lock(_, id) = &operation.verb else { return None };
             Some((position, Refusal::InvalidSession(id.clone())))
@@ -49,6 +49,7 @@ pub async fn run<B: Backend>(
     if !edited.txn.is_some_and(|txn| txn.succeeded) {
         return Ok(Attempted::Conflict);
     }
+    // The indexes that the draft has left open are the revision of this commit.
     for output in &mut outputs {
         output.entry.create_index.get_or_insert(edited.revision);
         output.entry.modify_index.get_or_insert(edited.revision);

@@ -1,5 +1,8 @@
-//! Sets or deletes an unlocked key in one transaction, without reading it first. Such writes never
-//! conflict.
+//! Sets or deletes an unlocked key in one transaction, without reading it first. Such writes never conflict.
+//!
+//! Nested comparisons make the decisions that a draft would. For example, a set requires that the key has no
+//! lock record. It then writes the key if the value differs, and otherwise only compares the meta record. If
+//! the key is locked, or only its meta record differs, nothing is applied, and the caller uses a draft.
 //!
 //! Invariant: the transaction has the effect that a draft of the operation would have, or it has none and
 //! says so.
@@ -14,8 +17,8 @@ use crate::layout::{self, Kind, MetaRecord};
 use store::collection::{Compare, CompareOperand, KeyRange, Op, Txn, TxnOpResult, TxnResult};
 use store::{CollectionEdit, Key, LeaseId};
 
-/// A write that changes nothing keeps the `ModifyIndex`, so the log entry has the value twice: to compare,
-/// and to write.
+/// The largest value that is written directly. A write that changes nothing must keep the `ModifyIndex`, so
+/// the log entry has the value twice: to compare, and to write.
 const VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// Returns whether the operation has succeeded, or `None` if nothing was applied and it needs a draft.
@@ -42,23 +45,27 @@ fn transaction(Operation { key, verb }: &Operation) -> Option<Txn> {
     Some(Txn { compares, success, failure: Vec::new() })
 }
 
+/// Reads the answer of `write` from the branches that the transaction has taken.
 fn outcome(verb: &Verb, result: &TxnResult) -> Option<bool> {
     if !result.succeeded {
         None
     } else if let Verb::Cas(..) = verb {
         Some(first_branch(result)?.succeeded)
     } else if let Some(same_value) = first_branch(result).filter(|branch| branch.succeeded) {
-        // Another meta record may or may not stand for the same entry.
+        // The value was the same. If the meta record differs, only a draft can tell whether that changes what
+        // clients see.
         first_branch(same_value)?.succeeded.then_some(true)
     } else {
         Some(true)
     }
 }
 
-/// Writes the key if it has another value or a lease, and otherwise only compares its meta record.
+/// Writes the key if it has another value or a lease, and otherwise only compares its meta record. `None` if
+/// the value needs a draft.
 fn set(key: &Key, Content { value, flags }: &Content) -> Option<Op> {
     let bytes = layout::bytes_of(value);
-    // A stored number or list is compared in its encoding, which starts with a control character.
+    // A stored number or list is compared in its encoding, which starts with a control character. A value
+    // that starts with one could be mistaken for such an encoding.
     if bytes.len() > VALUE_BYTES_MAX || bytes.first().is_some_and(u8::is_ascii_control) {
         return None;
     }

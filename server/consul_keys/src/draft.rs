@@ -1,7 +1,8 @@
 //! The effect of Consul's operations on keys, computed on a copy of their records. There is no IO here.
 //!
 //! Each operation sees the effects of those before it, and one that fails has none. The texts of refusals are
-//! Consul's, which clients match.
+//! Consul's, which clients match. As in Consul, a *tree* is all keys with a prefix, an *entry* is a key as
+//! clients see it, and a key's *holder* is the session that has locked it.
 
 use crate::layout::{self, Entry, Holder, LockRecord, Records, Session};
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,7 +114,9 @@ pub type Outcome = Result<Vec<Output>, Vec<(usize, Refusal)>>;
 /// One key during a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Slot {
+    /// The records as they were read.
     pub(crate) stored: Records,
+    /// The key after the operations so far. `None` if it does not exist.
     pub(crate) entry: Option<Entry>,
     pub(crate) is_written: bool,
     /// Whether the outcome depends on the stored value. Otherwise concurrent writes of the key do not
@@ -244,6 +247,7 @@ impl Slot {
     }
 
     fn read(&mut self) -> Option<Entry> {
+        // After this transaction's own write, a read no longer depends on the stored value.
         self.is_read |= !self.is_written;
         self.entry.clone()
     }

@@ -105,7 +105,7 @@ pub fn session_id(node: &str, random: u128) -> String {
     format!("{}-{}-{}-{}", id_prefix(node), &hex[..4], &hex[4..8], &hex[8..20])
 }
 
-/// It ends with 16 bits of the name's FNV-1a hash.
+/// The start of the IDs of a node's sessions. It ends with 16 bits of the FNV-1a hash of the node's name.
 fn id_prefix(node: &str) -> String {
     let step = |hash: u32, byte: u8| (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193);
     format!("{GROUPED_ID_PREFIX}{:04x}", node.bytes().fold(0x811c_9dc5, step) & 0xffff)
@@ -330,9 +330,9 @@ impl Records {
         let meta: MetaRecord = self.get(Kind::Meta).and_then(decode).unwrap_or_default();
         let holder =
             self.get(Kind::Lock).and_then(|i| Some(Holder { lock: decode_leased(i)?, lease: i.lease }));
-        // The end of a session changes the entry without writing it. It has a later revision than the last
-        // write and an earlier one than the next, so the revision after the last write is free to stand for
-        // it.
+        // The end of a session deletes only the lock record, yet clients expect a new `ModifyIndex`. The meta
+        // record's revision plus one stands for it. That is not later than the session's end, and so is
+        // earlier than the next write.
         let released_at = self.get(Kind::Meta).filter(|_| meta.locked && holder.is_none());
         Some(Entry {
             value: item.value.clone()?,

@@ -30,7 +30,7 @@ pub(crate) async fn is_delayed<B: Backend>(
         restart_delay(backend, &[Kind::Delay.of(key)], delay, lease).await?;
         return Ok(true);
     }
-    // A lease has whole seconds, so it outlasts the delay by the rest of the last one.
+    // A lease has whole seconds. A delay of 1.5 s adds 2 s to its lease, and is over when 0.5 s are left.
     Ok(view.remaining_ms > ttl_ms.saturating_sub(delay.delay_ms))
 }
 

@@ -1,4 +1,5 @@
-//! Creates, renews and destroys sessions.
+//! Creates, renews and destroys Consul's sessions. A session is a lease and a record on it. One with a lock
+//! delay also has a *delay lease*, which outlasts the first by that delay (see `lock_delay`).
 
 use crate::backend::Backend;
 use crate::commit::put;
@@ -55,8 +56,8 @@ pub async fn renew<B: Backend>(backend: &B, session: &Session) -> Result<bool, B
     if backend.renew([session.lease].into_iter().chain(delay_lease).collect()).await? {
         return Ok(true);
     }
-    // A new leader can restart the shorter lease in full and the longer from its logged time. The session is
-    // overdue then.
+    // One of the leases has ended. That can be the delay lease, because a new leader can restart the shorter
+    // lease in full and the longer from its logged time. The session is overdue then, so it is ended.
     backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
     Ok(false)
 }

@@ -32,15 +32,16 @@ use ring::RingId;
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// Six hours of deltas. A restore downloads each of them.
+/// A chain needs a new base after so many deltas, which are six hours' worth, because a restore downloads
+/// each of them. At the second number the base is urgent, and at the third the chain takes no more deltas.
 const DELTAS_DUE: u32 = 2160;
 const DELTAS_URGENT: u32 = 9000;
 const DELTAS_MAX: u32 = 10_000;
 /// Smaller deltas never make a base due. A tiny ring would otherwise displace its recent backups within
 /// minutes.
 const DELTA_BYTES_MIN: u64 = 1 << 20;
-/// The longest chain has half as many files. The rest is for dead ends, and for the chains of another copy of
-/// the ring.
+/// The most files that are listed to open a chain. The longest chain has half as many. The rest is for dead
+/// ends, and for the chains of another copy of the ring.
 const FILES_LISTED_MAX: usize = 40_000;
 /// The interrupted uploads whose parts are removed at a time.
 const DISCARDS_MAX: usize = 4;
@@ -128,7 +129,8 @@ pub struct Tip {
     pub base_bytes: u64,
     /// The size of all deltas.
     pub delta_bytes: u64,
-    /// The public key of the base, if that was the first key when the chain was opened.
+    /// The public key for which the base is encrypted. `None` if it is not encrypted, or if new backups
+    /// already had another key when the chain was opened.
     base_recipient: Option<String>,
 }
 
@@ -202,6 +204,7 @@ impl ChainJob<'_> {
         let own = chains.get(&id.sequence()).unwrap_or(&none);
         let fork = self.find_fork(id, &chains, confirm_claim)?;
         self.discard_interrupted(own);
+        // If the listing has reached a later chain, it has all files of this one.
         if has_more && chains.len() <= 1 {
             return Ok(Opened::Ended(self.broken(format!("it has more than {FILES_LISTED_MAX} files"))));
         }
@@ -240,8 +243,8 @@ impl ChainJob<'_> {
             is_encrypted: tip.id.is_encrypted(),
         };
         let new = self.transfer.store_delta(&name.to_string(), &mut content, tip.base_bytes)?;
-        // In a destination that was emptied, or has lost its mount, deltas would count as saved until the
-        // chain is opened again.
+        // The previous link must still be there. In a destination that was emptied, or has lost its mount,
+        // deltas would otherwise count as saved until the chain is opened again.
         let previous = if tip.id.number() == 0 { tip.id.file() } else { receipt(&tip.id.file()) };
         drop(self.transfer.storage.read(&previous)?);
         Ok(Tip {
@@ -321,7 +324,9 @@ impl ChainJob<'_> {
         })
     }
 
-    /// Beyond the recorded link, this ring can have left only dead ends, and none of a later term.
+    /// Looks for deltas of another copy of the ring, and returns the warning if there is a fork. Beyond the
+    /// recorded link `id`, this ring can have left only dead ends. A delta there that is continued, or any
+    /// delta of a later term, is therefore another copy's.
     fn find_fork(
         &self,
         id: ChainLinkId,
@@ -341,14 +346,16 @@ impl ChainJob<'_> {
         confirm_claim()?;
         let (storage, next) = (self.transfer.storage, self.sequence.max(id.sequence()).saturating_add(1));
         let listing = Listing::read(storage, Some(self.ring))?;
-        // The ring that has taken over stays in its old chain until it has recorded the new base.
+        // A mark after that chain shows that this fork was recorded before, and it must not begin again. The
+        // ring that has taken over still opens its old chain until it has recorded the new base.
         let is_settled =
             listing.last_fork_mark(self.ring, u64::MAX).is_some_and(|mark| mark.sequence > newest);
         let start = fork::record(storage, &listing, self.ring, (!is_settled).then_some(next))?;
         Ok(start.map(|sequence| fork::error(storage, sequence)))
     }
 
-    /// The parts of a large upload are billed, and would otherwise stay for as long as the chain.
+    /// Removes the parts of interrupted uploads, which are billed and would otherwise stay for as long as the
+    /// chain. After a failure, the next opening of the chain tries again.
     fn discard_interrupted(&self, chain: &ListedChain) {
         let interrupted = chain
             .files

@@ -2,7 +2,7 @@
 //!
 //! Invariant: with a secret, an unencrypted backup is read only if the user named it. Otherwise, write access
 //! to the destination would be enough to add an administrator to the restored ring. The same holds for a file
-//! that returns to a retired key.
+//! that is encrypted for a retired key after one with a newer key (see `origin`).
 
 use crate::encryption::{self, BackupKeys};
 use crate::listing::StoredBackup;

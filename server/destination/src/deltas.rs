@@ -1,15 +1,17 @@
 //! The deltas in a destination, as their names show them. They are listed by chain, because a write-once
 //! bucket holds millions.
 //!
-//! Each name has the tag of the link before it, so the deltas of a base form a tree. A ring continues only
-//! the link that it has recorded. The tree of one ring is therefore a single path, with dead ends beside it:
+//! Each name has a *tag*, which is a short hash of the name of the link before it, so the deltas of a base
+//! form a tree. A ring continues only the link that it has recorded. The tree of one ring is therefore a
+//! single path, with dead ends beside it:
 //!
 //! ```text
 //! base ── 1 ── 2 ── 3 (term 2) ── 4 (term 2)
 //!              └─── 3 (term 1), a dead end of the node that was superseded
 //! ```
 //!
-//! Any other shape is the work of two copies of the ring.
+//! Any other shape is the work of two copies of the ring. The *term* rises whenever another node takes over
+//! the writing of deltas.
 
 use crate::name::{DeltaName, delta_prefix, tag};
 use crate::storage::{FILES_MAX, PARTIAL_SUFFIX, RECEIPT_SUFFIX, Storage, too_many_files};
@@ -21,8 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// [`newest`] lists the chains of this many bases at a time. They have fewer than `FILES_MAX` files, even at
 /// their longest.
 const BASES_PER_LISTING: usize = 4;
-/// It lists so many of the newest chains one by one before that. Some servers end a listing early after many
-/// delete markers, so one that began in a deleted chain could hide the newest points.
+/// Before that, it lists so many of the newest chains one by one. A versioned bucket keeps a *delete marker*
+/// for each deleted file, and some servers end a listing early after many of those. So one that began in a
+/// deleted chain could hide the newest points.
 const SINGLE_LISTINGS: usize = 8;
 /// The listings that cover the bases of several days, at one base in 15 minutes.
 const LISTINGS_MAX: usize = 128;
@@ -37,6 +40,7 @@ pub(crate) struct DeltaFiles {
     /// The size of the delta itself.
     pub(crate) bytes: Option<u64>,
     pub(crate) has_receipt: bool,
+    /// Whether `NAME.partial` exists, which shows that an upload was begun.
     pub(crate) has_marker: bool,
 }
 
@@ -105,6 +109,7 @@ impl ListedChain {
     pub(crate) fn forked_from(&self) -> Option<u32> {
         self.published.chunk_by(|a, b| a.name.number == b.name.number).find_map(|rivals| {
             let first = rivals[0].name;
+            // Two deltas of the previous number were both continued, so the fork began there.
             if rivals.iter().any(|delta| delta.name.parent != first.parent) {
                 return Some((first.number - 1).max(1));
             }
@@ -127,7 +132,8 @@ fn list_files(
     // Only numbers of ten digits are in the order of their text.
     let [start, end] =
         [sequences.start, sequences.end].map(|n| format!("{prefix}{:010}", n.min(9_999_999_999)));
-    // A server knows no end of a range, and would pass the delete markers after a single chain.
+    // S3's listings have a start but no end, and would pass all delete markers after the range. For a single
+    // chain, a longer prefix avoids that.
     let prefix = if sequences.end == sequences.start.saturating_add(1) { &start } else { &prefix };
     let files = storage.list_range(prefix, &start..&end, files_max)?;
     for (file, bytes) in &files {
@@ -187,9 +193,9 @@ pub(crate) fn of_chain(
 }
 
 /// The newest chains below the sequence number `end`, and whether older ones may exist. `bases` are the
-/// numbers below it, in order.
+/// sequence numbers of the full backups below `end`, in order.
 ///
-/// No further listing begins once a chain `is_enough`.
+/// It lists from the newest base backwards, and stops once a chain `is_enough` or no older delta is left.
 pub(crate) fn newest(
     storage: &dyn Storage,
     ring: RingId,
@@ -203,8 +209,9 @@ pub(crate) fn newest(
     for (index, batch) in batches.enumerate() {
         let mut found = list(storage, ring, batch[0]..end)?;
         end = batch[0];
-        // This search passes all deleted chains, so it waits until the listings seem to have left the chains
-        // that exist. The newest base often has no delta yet.
+        // The search for the `oldest` chain is slow, because it passes all deleted chains. It is made once,
+        // when a listing is empty. The first listing does not count, because the newest base often has no
+        // delta yet.
         if found.is_empty() && oldest.is_none() && index > 0 && bases[0] < end {
             oldest = Some(first(storage, ring, 0..end)?.map_or(end, |name| name.sequence));
         }

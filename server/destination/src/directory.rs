@@ -40,6 +40,7 @@ impl Directory {
         Ok(Box::new(PartialFile { directory: self, file, unsynced_bytes: 0 }))
     }
 
+    /// The sizes of the first `files_max` wanted files by name. One that is deleted meanwhile is left out.
     fn first_files(
         &self,
         is_wanted: impl Fn(&str) -> bool,

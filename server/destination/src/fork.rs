@@ -10,7 +10,8 @@ use crate::storage::{Storage, unusable};
 use errors::Diagnostic;
 use ring::RingId;
 
-/// The sequence number at which the present fork began. If there is none yet, one begins at `found`.
+/// The sequence number at which the present fork began, or `None` if there is no fork. If none is recorded
+/// and the caller has `found` one, this records it, after the end of any earlier fork.
 pub(crate) fn record(
     storage: &dyn Storage,
     listing: &Listing,

@@ -1,4 +1,6 @@
-//! Which ring came after which. A ring marks in its destination where each of its tenures begins, and where a
+//! Which ring came after which. A *line* is a succession of rings, each of which began with the data of the
+//! one before, by a promotion or a restore. A *tenure* is the period in which one ring serves the line. A
+//! ring writes empty files, its *marks*, into its destination where each of its tenures begins, and where a
 //! demotion ends one.
 //!
 //! For example, the ring A is demoted, its standby B is promoted, and later they swap back. The first tenure
@@ -12,8 +14,8 @@
 //! Invariants:
 //! 1. A tenure begins later than the one that it continues, whatever the clocks say.
 //! 2. A ring marks the beginning of a tenure before its first scheduled backup in it, and no mark is deleted.
-//! 3. A ring that has gone on after its successor began is not passed over, unless it was demoted in favour
-//!    of that one.
+//! 3. A ring that has gone on serving after its successor began still counts among the `heads`, unless it was
+//!    demoted in favour of that successor.
 //!
 //! Source: `docs/design/standby.md`, "Lines".
 
@@ -183,7 +185,8 @@ impl Lines {
         self.after(self.latest(ring)).next_back()
     }
 
-    /// The tenure in which a point was saved.
+    /// The tenure in which a *point*, which is a full backup or a delta, was saved. A manual backup has no
+    /// sequence number, so its time decides.
     pub fn tenure_of(&self, point: &StoredBackup) -> Tenure {
         let of_base = BackupName::parse(&point.name).map(|name| name.sequence);
         let sequence = of_base.or(DeltaName::parse(&point.name).map(|name| name.sequence));
@@ -213,7 +216,8 @@ impl Lines {
         self.ends.iter().any(|name| name.starts_with(&prefix))
     }
 
-    /// Whether an operator has ended a tenure in favour of `later`, or of one before that.
+    /// Whether an operator has ended a tenure in favour of `later`, or of one before that. The mark of an end
+    /// has the successor's `since_ms`, or 0 if there was none.
     fn has_yielded(&self, tenure: Tenure, later: Tenure) -> bool {
         let prefix = tenure.end_prefix();
         let since_ms =

@@ -57,7 +57,8 @@ impl Listing {
         self.contains(&marker(ring))
     }
 
-    /// A directory and the buckets of 0.6 have no receipts.
+    /// Whether a backup was verified. A directory and the buckets of 0.6 have no receipts, so a file without
+    /// `NAME.partial` counts too.
     fn is_published(&self, name: &str) -> bool {
         self.contains(name) && (self.contains(&receipt(name)) || !self.contains(&partial(name)))
     }
@@ -98,7 +99,7 @@ impl Listing {
         self.last_fork_mark(ring, sequence).is_some_and(|mark| mark.is_start)
     }
 
-    /// The marks of losses, by sequence number.
+    /// The marks of the chains in which the ring shrank, by sequence number.
     pub(crate) fn loss_marks(&self) -> Vec<LossMark> {
         self.files.keys().filter_map(|name| LossMark::parse(name)).collect()
     }
@@ -116,6 +117,7 @@ impl Listing {
         let mut all: Vec<StoredBackup> = self.published().map(stored).collect();
         for (name, bytes) in self.files.iter().filter(|(name, _)| self.is_published(name)) {
             let Some((ring, time_s, latest_time_ms)) = manual_origin(storage, name)? else { continue };
+            // A manual backup is placed by its time, and is within a fork if the backup before it is.
             let earlier = all.iter().rposition(|other| (other.ring, other.time_s) <= (ring, time_s));
             let is_forked = earlier.is_some_and(|index| all[index].ring == ring && all[index].is_forked);
             all.insert(
@@ -134,6 +136,7 @@ fn manual_origin(storage: &dyn Storage, name: &str) -> Result<Option<(RingId, u6
     } else if !name.ends_with(".backup") || BackupName::parse(name).is_some() {
         return Ok(None);
     }
+    // A file that the user has named reveals its origin only in its header.
     let header = Reader::open(&mut storage.read(name)?, "").ok().and_then(|file| file.header().cloned());
     Ok(header
         .filter(|header| header.collection.is_none())

@@ -11,7 +11,7 @@ use errors::Diagnostic;
 use ring::RingId;
 use std::io::Read;
 
-/// A command does not know the size. This gives parts of about 20 MiB in S3.
+/// A command does not know the backup's size. This estimate gives parts of about 20 MiB in S3.
 const BYTES_ESTIMATE: u64 = 100 << 30;
 
 /// The name under which a destination lists an encrypted backup, whose header it cannot read.
@@ -34,6 +34,7 @@ pub fn save(
     let (ring, is_encrypted) = (RingId(header.ring), keys.recipient().is_some());
     let listing = Listing::read(storage, Some(ring))?;
     let mut name = ManualName { ring, time_s: header.time_ms / 1000, is_encrypted };
+    // No file is overwritten, so a name that is taken moves on by a second.
     while listing.contains(&name.to_string()) || listing.contains(&partial(&name.to_string())) {
         name.time_s += 1;
     }

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 /// The start of every name but those of deltas.
 pub(crate) const PREFIX: &str = "kvnode-";
-/// It keeps the many deltas out of a listing of the full backups.
+/// A prefix of their own keeps the many deltas out of a listing of the full backups.
 const DELTA_PREFIX: &str = "delta-";
 
 /// The name of a scheduled backup, such as
@@ -109,7 +109,8 @@ pub(crate) struct DeltaName {
     pub(crate) is_encrypted: bool,
 }
 
-/// Tells the links with the same number apart. It only selects a file, whose SHA-256 is then checked.
+/// A short hash of a link's name, which tells the links with the same number apart. It only selects a file,
+/// whose SHA-256 is then checked.
 pub(crate) fn tag(name: &impl fmt::Display) -> u32 {
     let [a, b, c, d, ..]: [u8; 32] = Sha256::digest(name.to_string()).into();
     u32::from_be_bytes([a, b, c, d])

@@ -44,8 +44,8 @@ pub fn check(
     };
     let retired = position(chosen)?.filter(|position| *position >= trusted);
     if let Some(retired) = retired {
-        // A new key is soon followed by a base, so one delta stands for the thousands before it. A missing
-        // one has no size.
+        // A new key is soon followed by a base, so only the full backups and the last delta are read. A delta
+        // with the size 0 is missing.
         let last_delta = earlier.iter().rfind(|other| is_delta(&other.name) && other.bytes > 0);
         for other in last_delta.into_iter().chain(earlier.iter().rev().filter(|other| !is_delta(&other.name)))
         {

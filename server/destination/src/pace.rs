@@ -10,11 +10,12 @@ use std::time::Instant;
 /// ring gets longer rests.
 const REST_FACTOR: u32 = 3;
 const WORK_MIN: Duration = Duration::from_millis(1);
-/// A longer wait for the network has left the CPU to clients anyway.
+/// The longest rest. Work that seems to take longer was a wait for the network, which left the CPU to
+/// clients.
 const REST_MAX: Duration = Duration::from_millis(50);
 const STEP_BYTES_MAX: usize = 64 << 10;
 
-/// What a running backup shares with its supervisor.
+/// What a running backup shares with the task that has started it, and that cancels it if it stops advancing.
 #[derive(Debug, Default)]
 pub struct Supervision {
     has_advanced: AtomicBool,

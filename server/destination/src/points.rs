@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 /// How many chains are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Those that can hold the last point.
+    /// Only those that can hold the last point up to the wanted time.
     Point,
-    /// The newest ones, up to about 50,000 deltas of each ring.
+    /// The newest ones, up to about 50,000 deltas of each ring, to show which ranges of time can be restored.
     Ranges,
 }
 
@@ -94,8 +94,9 @@ impl Points {
         reach: Reach,
     ) -> Result<Points, Diagnostic> {
         let (mut points, mut backups) = (Points::default(), backups.into_iter().peekable());
-        // A ring stays in its chain until it has recorded a newer base, however many were published. A delta
-        // shows that it has.
+        // A ring stays in its chain until it has recorded a newer base, however many were published. The last
+        // point may thus belong to an older base, and the listing goes back until it finds a delta that is
+        // early enough.
         let is_admitted = |delta: &Delta| at_ms.is_none_or(|at_ms| delta.name.time_ms <= at_ms);
         let is_enough =
             |chain: &ListedChain| reach == Reach::Point && chain.published.iter().any(is_admitted);
@@ -108,7 +109,8 @@ impl Points {
             }
             let bases: Vec<_> =
                 of_ring.iter().filter_map(|b| Some((BackupName::parse(&b.name)?, b.bytes))).collect();
-            // A base of the same second may be too late itself, and still have a delta that is not.
+            // A base's name has only whole seconds. One from the second of `at_ms` may count as too late, and
+            // still have a delta that is early enough.
             let last = bases.iter().rfind(|(name, _)| at_ms.is_none_or(|at_ms| name.time_s <= at_ms / 1000));
             let sequences: Vec<u64> = bases.iter().map(|(name, _)| name.sequence).collect();
             let (earlier, later) = sequences
@@ -122,7 +124,8 @@ impl Points {
                 deltas.extend(points_of(&listed, listing));
                 points.chains.insert((id, sequence), Chain { listed, bases, forked_from_s: None });
             }
-            // A fork that was found among deltas is marked at the number of the next base.
+            // A fork that was found among deltas is marked at the number of the next base, which may not
+            // exist yet. The newest delta is then within that fork too.
             if let Some((_, newest)) = deltas.last_mut().filter(|_| later.is_empty()) {
                 newest.is_forked |= listing.is_forked(id, u64::MAX);
             }
@@ -275,8 +278,8 @@ fn in_order(
     all
 }
 
-/// A chain goes on while the next base is written. Only the deltas of that period are ordered by two nodes'
-/// clocks.
+/// Whether a delta's instant is before a base's. A chain goes on while the next base is written. Only the
+/// deltas of that period, whose `attempt` is the base's number, are ordered by two nodes' clocks.
 fn precedes(delta: &DeltaName, base: &BackupName, listing: &Listing) -> bool {
     // The other copy of a ring has its own numbers, and must not hide the one that has taken over.
     let ends_fork = || {

@@ -13,7 +13,7 @@ use errors::Diagnostic;
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// For a larger file, the round trip is a small part of the download.
+/// The largest file that is read ahead. For a larger one, the round trip is a small part of the download.
 const FILE_BYTES_MAX: u64 = 2 << 20;
 const BATCH_BYTES_MAX: u64 = 16 << 20;
 const BATCH_FILES_MAX: usize = 256;
@@ -23,6 +23,7 @@ const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The files of one chain that were downloaded, by name.
 #[derive(Debug, Default)]
 pub struct ReadAhead {
+    /// The files that stay for all passes.
     kept: BTreeMap<String, Bytes>,
     kept_bytes: usize,
     /// The part of the last batch for which `kept` had no room.

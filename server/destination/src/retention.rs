@@ -1,10 +1,12 @@
-//! Decides which of a ring's backups stay.
+//! Decides which of a ring's backups stay: the 12 most recent ones, and the last of each of 24 hours, 14 days
+//! and 8 weeks. A *loss* is a shrinking of the ring by more than a quarter, which may have been a mistake.
+//! The backups on both sides of the most recent and the largest losses stay too.
 //!
 //! Only periods that have a backup are counted, and the current time is not used. So neither a long pause nor
 //! a clock that jumps ahead makes the earlier backups expire.
 //!
-//! The rules for full backups ignore deltas. Deltas stay for a day, and those of a chain in which the ring
-//! shrank stay for as long as the last full backup before a loss would.
+//! The rules for full backups ignore deltas. Deltas stay for a day, which is the *window*, and those of a
+//! chain in which the ring shrank stay for as long as the last full backup before a loss would.
 
 use crate::name::{BackupName, LossMark};
 use core::cmp::Reverse;
@@ -43,6 +45,7 @@ pub(crate) fn plan(all: &[(BackupName, u64)], marks: &[LossMark]) -> Plan {
             kept.extend(names().next());
         }
     }
+    // Only the losses since the oldest backup that stays anyway count.
     let within_reach = all.partition_point(|(name, _)| Some(name) < kept.first());
     let pairs = || all.windows(2).enumerate().rev().map(|(index, pair)| (index, pair[0], pair[1]));
     let between_bases = pairs()
@@ -54,7 +57,7 @@ pub(crate) fn plan(all: &[(BackupName, u64)], marks: &[LossMark]) -> Plan {
             let index = marks.binary_search_by_key(&base.0.sequence, |mark| mark.sequence).ok()?;
             Some((marks[index].lost, [base.0, next.0]))
         });
-    // The successors stay too, as the evidence.
+    // The backup after a loss stays too, so that the next plan still sees that loss.
     let around_losses = [notable(between_bases), notable(within_chains)].concat();
     kept.extend(around_losses.iter().flatten());
     Plan {
@@ -64,7 +67,7 @@ pub(crate) fn plan(all: &[(BackupName, u64)], marks: &[LossMark]) -> Plan {
     }
 }
 
-/// By how much the ring shrank, if by more than a quarter. That may have been a mistake.
+/// By how much the ring shrank, if by more than a quarter.
 fn loss(before: u64, after: u64) -> Option<u64> {
     (after < before - before / 4).then(|| before - after)
 }
@@ -82,12 +85,13 @@ pub(crate) fn largest_loss(sizes: impl Iterator<Item = u64>) -> Option<u64> {
 /// The most recent and the largest of some losses, which are given with the newest first.
 fn notable<T>(losses: impl Iterator<Item = (u64, T)>) -> Vec<T> {
     let mut losses: Vec<_> = losses.collect();
-    // A queue that fills and drains all day must not displace a wipe.
+    // The older ones compete by size, so that a queue which fills and drains all day cannot displace a wipe.
     let recent = LOSSES.min(losses.len());
     losses[recent..].sort_by_key(|(lost, _)| Reverse(*lost));
     losses.into_iter().take(2 * LOSSES).map(|(_, loss)| loss).collect()
 }
 
+/// The sequence number of the newest backup that is a whole window older than the last, or 0 if none is.
 fn window_start(all: &[(BackupName, u64)]) -> u64 {
     let mut age_s = 0;
     let oldest = all.windows(2).rev().find(|pair| {

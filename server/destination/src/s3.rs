@@ -1,7 +1,7 @@
 //! A path in an S3 bucket as a destination.
 //!
-//! The object `NAME.partial` also names the key of an interrupted upload, which MinIO lists only by its exact
-//! key.
+//! The empty object `NAME.partial` shows that an upload was begun. It is also the only way to find the parts
+//! of an interrupted upload in MinIO, which lists them only by their exact key.
 //!
 //! Source: Amazon S3 API Reference, and "Amazon S3 multipart upload limits" in the User Guide.
 
@@ -53,6 +53,7 @@ impl S3 {
         format!("{}{name}", self.prefix)
     }
 
+    /// The sizes of the first `files_max` files with a prefix. Both ends of `range` are excluded.
     fn first_files(
         &self,
         prefix: &str,
@@ -90,6 +91,8 @@ impl S3 {
         Err(too_many_files(&self.client.location))
     }
 
+    /// Starts an upload. It writes `NAME.partial` first if the upload `is_always_marked` or has several
+    /// parts.
     fn upload(&self, name: &str, bytes_estimate: u64, is_always_marked: bool) -> Box<dyn Upload + '_> {
         let marker = partial(name);
         let announce = Box::new(

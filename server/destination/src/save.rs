@@ -1,5 +1,7 @@
-//! One attempt of a ring to save itself: it settles what earlier attempts left, stores the file, and thins
-//! out the older ones.
+//! One attempt of a ring to save itself as a full backup. It *settles* the uploads that earlier attempts left
+//! unfinished, by publishing or removing them. It then stores its own file, and deletes the older ones that
+//! the retention does not keep. The ring gives each attempt a rising *sequence number*, and a later attempt
+//! *supersedes* one that may still be running on another node.
 //!
 //! Invariants:
 //! 1. An attempt touches no upload with a higher sequence number, so a superseded node cannot harm its
@@ -24,10 +26,11 @@ use errors::Diagnostic;
 use ring::RingId;
 use std::io::Read;
 
-/// The pages that the ring has read ahead, and a block in its stages. A larger value is held a few times on
-/// top of this.
+/// The memory for the pages that the ring has read ahead, and for the copies of one block. A larger value is
+/// held a few times on top of this.
 const STREAM_BYTES: usize = 8 << 20;
-/// With a key that may write but not read, each further attempt would leave another file.
+/// An attempt fails if so many uploads of the failed attempts before it cannot be read. With an access key
+/// that may write but not read, each further attempt would leave another file.
 const UNREADABLE_UPLOADS_MAX: usize = 3;
 /// An idle ring reads its newest backup again once in so many attempts, which is daily by default. Providers
 /// bill downloads.
@@ -193,7 +196,9 @@ impl SaveJob<'_> {
         (self.sequence.saturating_sub(self.failures.into())..self.sequence).contains(&name.sequence)
     }
 
-    /// The sequence number at which the present fork began. It records one that it is the first to find.
+    /// The sequence number at which the present fork began. It records one that it is the first to find. A
+    /// backup is another copy's if it has this attempt's number or a later one, or if it is newer than the
+    /// last success and no failed attempt explains it.
     fn find_fork(&self, listing: &Listing, source: &dyn SavedRing) -> Result<Option<u64>, Diagnostic> {
         let is_foreign = |name: &BackupName| {
             let is_unrecorded = self.previous.is_some_and(|previous| *name > previous.name);
@@ -207,7 +212,9 @@ impl SaveJob<'_> {
         fork::record(self.transfer.storage, listing, self.ring, foreign.map(|name| name.sequence))
     }
 
-    /// The outer error ends the attempt, and the inner one does not.
+    /// Settles the uploads of earlier attempts. During a fork, these are only those of this ring's failed
+    /// attempts, because the others may be the other copy's. The outer error ends the attempt, and the inner
+    /// one does not.
     fn settle_unfinished(
         &self,
         listing: &Listing,
@@ -240,11 +247,13 @@ impl SaveJob<'_> {
         sequence_min: u64,
     ) -> Result<(Saved, Option<ChainLinkId>), Diagnostic> {
         let (transfer, newest) = (self.transfer, listing.published().next_back());
-        // An interrupted attempt may still publish its file, which would then look foreign unless a later one
-        // is recorded.
+        // `previous` remains only if it can stand in for this backup. After a failure it cannot: the
+        // interrupted attempt may still publish its file, which would look foreign unless a later one is
+        // recorded.
         let previous = self.previous.filter(|_| self.failures == 0 && !needs_file);
         let previous = previous.filter(|saved| newest == Some((saved.name, saved.bytes)));
-        // A restore would apply its deltas, although the ring may have gone back to its content since.
+        // Nor can a backup with deltas. A restore would apply those, even if the ring has since gone back to
+        // the backup's content.
         let previous = previous.filter(|saved| {
             matches!(deltas::first(transfer.storage, self.ring, saved.name.sequence..u64::MAX), Ok(None))
         });

@@ -11,14 +11,15 @@ use crate::storage::{THROTTLED, unusable};
 use backup::{ChainEnd, Summary};
 use errors::Diagnostic;
 
-/// What a ring may read again in each period, on average. This bounds what the provider bills.
+/// What a ring may read again on average in each *period*, which is the interval at which the caller
+/// considers a check. This bounds what the provider bills.
 const REREAD_BYTES_PER_PERIOD: u64 = 4 << 20;
 const REREAD_FILES_PER_PERIOD: u64 = 100;
 /// A manual backup has the time of another node's clock.
 const CLOCK_SLACK_S: u64 = 60;
 
 impl Tip {
-    /// How many periods pay for one [`ChainJob::find_damage`].
+    /// How many periods must pass between two calls of [`ChainJob::find_damage`] to stay within those bounds.
     pub fn periods_per_reread(&self) -> u64 {
         let (bytes, files) = (self.base_bytes + self.delta_bytes, u64::from(self.id.number()) + 1);
         bytes.div_ceil(REREAD_BYTES_PER_PERIOD).max(files.div_ceil(REREAD_FILES_PER_PERIOD))
@@ -30,8 +31,8 @@ impl ChainJob<'_> {
     /// lacks no file.
     pub fn find_gap(&self, id: ChainLinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
         let Some(first) = self.list_for_gap(id, now_s)? else { return Ok(None) };
-        // A listing is not one instant. It can have the receipt of a delta that is being written, and lack
-        // the delta.
+        // A fault counts only if a second listing shows it too. A listing is not one instant, and can have
+        // the receipt of a delta that is being written, but lack the delta.
         Ok(self.list_for_gap(id, now_s)?.filter(|again| again.cause == first.cause))
     }
 
@@ -53,7 +54,8 @@ impl ChainJob<'_> {
         if let Some(missing) = links.find(|link| link.bytes.is_none()) {
             return Ok(Some(self.broken(format!("{} is missing", missing.name))));
         }
-        // Only a manual backup is ordered by its time, so it would also hide a new chain.
+        // A manual backup is ordered by its time. One from the future would hide a new chain too, so it gives
+        // an error instead of a fault that a new chain fixes.
         let is_manual = delta.is_none() && BackupName::parse(&chosen.name).is_none();
         if is_manual && chosen.time_s > now_s.saturating_add(CLOCK_SLACK_S) {
             let cause = format!("a restore would take {}, whose time is in the future", chosen.name);
@@ -90,8 +92,9 @@ impl ChainJob<'_> {
         if end.is_some_and(|end| end.sha256() == id.sha256) { Ok(()) } else { Err(self.replaced(&id.file())) }
     }
 
-    /// A file that is listed but not served, while others are, is as good as lost. It may have been archived,
-    /// for example. Throttling proves nothing, because S3 throttles each range of names on its own.
+    /// Verifies one link. A file that is listed but twice not served, while the ring's marker file is, counts
+    /// as lost. It may have been archived, for example. Throttling proves nothing, because S3 throttles each
+    /// range of names on its own.
     fn verify_link(&self, name: &str) -> Result<Summary, Diagnostic> {
         let is_unserved = |result: &Result<Summary, Diagnostic>| {
             result.as_ref().is_err_and(|error| {

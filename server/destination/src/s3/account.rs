@@ -39,8 +39,8 @@ pub(super) fn endpoint(service: &str, env: &Env) -> Result<String, String> {
 }
 
 pub(super) fn bucket(name: &str, env: &Env) -> Result<Bucket, String> {
-    // Amazon's certificate does not cover a name with a dot, and other servers seldom have a host name for
-    // each bucket.
+    // By default, the bucket is part of the host name only at Amazon, and only if its name is one DNS label.
+    // Amazon's certificate does not cover a dot, and other servers seldom have a host name for each bucket.
     let is_label = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     let style = match env_value(env, "AWS_S3_ADDRESSING_STYLE").unwrap_or("auto") {
         "auto" if is_label && given_endpoint("s3", env).is_none() => UrlStyle::VirtualHost,

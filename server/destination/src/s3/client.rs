@@ -95,6 +95,7 @@ impl<'a> Call<'a> {
     }
 
     fn timeout(&self) -> Duration {
+        // Only the request that completes an upload is a POST with a body.
         if self.method == Method::Post && !self.body.is_empty() {
             return COMPLETION_TIMEOUT;
         }
@@ -116,8 +117,8 @@ pub(super) struct S3Client {
     skew_s: AtomicI64,
     /// Whether the server has refused `If-None-Match` as not implemented.
     lacks_conditions: AtomicBool,
-    /// Its thread also drives the idle connections, and so sees when the server closes one. Only dropping
-    /// takes it.
+    /// Runs the requests. Its thread also drives the idle connections, and so sees when the server closes
+    /// one. It is `None` only during `drop`.
     runtime: Option<Runtime>,
 }
 
@@ -178,8 +179,8 @@ impl S3Client {
             {
                 Ok(None)
             }
-            // An attempt whose response was lost may have created it. An object with content is read back,
-            // which tells.
+            // An attempt whose response was lost may have created the object. If it was another writer, the
+            // caller notices when it reads the content back.
             Err(e) if call.creates_object && e.is_existing_object() => Ok(None),
             Err(e) => Err(self.diagnose(call, e)),
         }
@@ -264,6 +265,7 @@ impl S3Client {
             return Err(refusal.into());
         }
         let region = region.as_deref().or(body.first("Region"));
+        // A redirect or a bad request that names another region means that `AWS_REGION` is wrong.
         let region = region.filter(|region| *region != self.bucket.region() && status.as_u16() <= 400);
         let failure = S3Failure::refused(status, &body, region);
         if is_conditional && failure.code == "NotImplemented" {
@@ -294,7 +296,7 @@ impl S3Client {
         })
     }
 
-    /// Returns `None` if the clock needed no correction.
+    /// Takes the server's time from a response. Returns `None` if the clock needed no correction.
     fn adopt_time(&self, response: &Response) -> Option<()> {
         let time = Timestamp::try_from(httpdate::parse_http_date(header(response, "date")?).ok()?).ok()?;
         let skew_s = time.as_second() - tls::now();

@@ -36,7 +36,9 @@ impl S3Failure {
             .contains(&self.code.as_str())
     }
 
-    /// Only the code and the message of a response are quoted. Its other fields can repeat the session token.
+    /// The failure for a response that refuses a request. Only its code and message are quoted, because its
+    /// other fields can repeat the session token. `other_region` is the bucket's, if the request named a
+    /// wrong one.
     pub(super) fn refused(status: StatusCode, body: &XmlDocument, other_region: Option<&str>) -> S3Failure {
         let text =
             |path| body.first(path).unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect::<String>();
@@ -68,6 +70,7 @@ impl S3Failure {
             (_, 200 | 500..) => "check the server's log and its free space",
             _ => "check AWS_ENDPOINT_URL and AWS_REGION",
         };
+        // The status is 200 for an error that the server has reported after it began its response.
         let is_transient = matches!(status.as_u16(), 200 | 408 | 429 | 500 | 502..=504)
             || matches!(
                 code.as_str(),

@@ -1,10 +1,11 @@
-//! Keeps an issuer's temporary key for the whole process, so that backups outlast an outage of the issuer.
+//! Keeps a temporary access key for the whole process, so that backups outlast an outage of its *issuer*,
+//! which is STS or a container's credentials endpoint.
 //!
 //! Invariants:
 //! 1. A key is renewed after half of its lifetime. Until that succeeds, it is used until it expires or S3
 //!    rejects it.
-//! 2. While there is a valid key, the issuer is asked at most once in each pause, and delays a request only
-//!    briefly.
+//! 2. While there is a valid key, the issuer is asked at most once in each `RENEWAL_PAUSE`, and delays a
+//!    request only briefly.
 
 use super::failure::S3Failure;
 use core::time::Duration;
@@ -74,7 +75,8 @@ impl KeyCache {
             cached.take_if(|kept| kept.key == *key);
             return true;
         }
-        // A revoked key gets the same error as a request that the bucket's policy denies.
+        // A revoked key gets the same error as a request that the bucket's policy denies. So the key is kept,
+        // but renewed soon.
         if let Some(kept) = cached.as_mut()
             && failure.code == "AccessDenied"
         {

@@ -79,7 +79,8 @@ fn exemptions(env: &Env, port: u16) -> String {
 }
 
 impl Proxy {
-    /// The proxy for a server, if it has one. A proxy would take a loopback address for its own.
+    /// The proxy for a server, if it has one. A loopback address has none, because the proxy would connect to
+    /// its own machine.
     pub(super) fn select(host: &str, port: u16, is_https: bool, env: &Env) -> Result<Option<Proxy>, String> {
         let name = if is_https { "HTTPS_PROXY" } else { "HTTP_PROXY" };
         let Some(url) = variable(env, name) else { return Ok(None) };

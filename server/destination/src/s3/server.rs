@@ -15,7 +15,8 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use std::io;
 use std::sync::Arc;
 
-/// It outlasts the pause between two deltas, and ends long before a firewall forgets the connection.
+/// How long an idle connection is kept. That outlasts the pause between two deltas, and ends long before a
+/// firewall forgets the connection.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 /// The largest head of a response, and the most of its body that is buffered.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -66,8 +67,8 @@ impl Server {
         self.route.trust.is_some()
     }
 
-    /// The error of the proxy, if a refusal that lacks the server's own form can be the proxy's. In a tunnel,
-    /// it cannot.
+    /// The error to report for a refusal that does not look like the server's own. `None` unless a proxy sees
+    /// the requests, which one that only tunnels TLS does not.
     pub(super) fn refusal_of_proxy(&self, status: StatusCode) -> Option<io::Error> {
         Some(self.route.forwarding_proxy()?.refused(status.as_u16()))
     }

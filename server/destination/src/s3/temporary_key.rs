@@ -31,6 +31,7 @@ const AGENT_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23
 /// A word that shares this many characters with a token is taken for a part of it.
 const TOKEN_PART_CHARS: usize = 12;
 
+/// What the node shows an issuer to get a key.
 enum Proof {
     WebIdentity { token_file: String, role: String, session: String },
     Container { token_file: Option<String>, token: Option<String> },
@@ -134,7 +135,8 @@ impl Issuer {
         Ok((request.map_err(|e| self.failure(e, false))?, proof))
     }
 
-    /// The key in a response, and the Unix time at which it expires. `proof` is the token of the request.
+    /// The key in a response, and the Unix time at which it expires, which is far off if the response has
+    /// none. `proof` is the token of the request.
     pub(super) fn parse(
         &self,
         answer: io::Result<(StatusCode, Vec<u8>)>,

@@ -34,7 +34,7 @@ pub(super) fn abort_all(client: &S3Client, key: &str) -> Result<(), Diagnostic> 
     Ok(())
 }
 
-/// Its argument says whether the upload has several parts.
+/// Writes `NAME.partial` if the upload needs it. The argument says whether the upload has several parts.
 type Announce<'a> = Box<dyn Fn(bool) -> Result<(), Diagnostic> + 'a>;
 
 pub(super) struct ObjectUpload<'a> {
