@@ -15,8 +15,8 @@ use telemetry::traces::TraceParent;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Cloneable access to the node's event loop with the permissions of one caller, and on the account of one
-/// call.
+/// Cloneable access to the node's event loop with the permissions of one caller. The memory and work that its
+/// requests cause are charged to the account of one call (`budget`).
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
     calls: mpsc::Sender<QueuedRequest>,

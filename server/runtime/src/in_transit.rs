@@ -6,8 +6,8 @@ use tokio::sync::Notify;
 /// The receiving thread counts as behind while it has more than this to handle.
 const BYTES_MAX: usize = 1 << 20;
 
-/// The bytes in one channel. A sender waits after it has added its part, so each may exceed the bound by that
-/// much.
+/// The bytes in one channel. A sender first adds its bytes and then waits, so each sender may exceed the
+/// bound by one message or batch.
 #[derive(Debug, Default)]
 pub(crate) struct InTransit {
     bytes: AtomicUsize,

@@ -1,4 +1,4 @@
-//! Measures a JSON text before it is parsed.
+//! Estimates the memory that parsing a JSON text would take, so that a request can be refused beforehand.
 //!
 //! `[0,0,0]` takes two bytes per element as text and over sixty as a tree; an object takes a whole B-tree
 //! node. The scan looks only at brackets, commas, colons and quotation marks, and builds nothing. It does not
@@ -27,7 +27,8 @@ pub struct Array<'a> {
     pub elements: usize,
 }
 
-/// The memory for the trees of a text, and the length of the longest array for which `is_limited` holds.
+/// The memory for the trees of a text, and the length of the longest array for which `is_limited` holds. Both
+/// are 0 for a text that is too short to be scanned.
 pub fn measure(text: &[u8], is_limited: impl Fn(&Array<'_>) -> bool) -> (usize, usize) {
     if text.len() < SCANNED_BYTES_MIN {
         return (0, 0);

@@ -32,8 +32,8 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// Accepts the next connection that `sources` admits, and closes the others. It is for protocols that cannot
-/// say why.
+/// Accepts the next connection that `sources` admits, and closes the others. It is for protocols in which the
+/// node cannot tell a client why it is refused.
 pub async fn accept_from(listener: &TcpListener, sources: &Sources) -> (TcpStream, SocketAddr) {
     loop {
         let (stream, from) = accept(listener).await;

@@ -3,7 +3,9 @@
 //! Invariants:
 //! 1. Handshakes run on the runtime in which [`NodeTls::load`] was called, off the event loop's thread.
 //! 2. Invalid files change nothing: the previous certificates stay in use, and the error is a finding.
-//! 3. No connection outlasts the secret that has authenticated its other side.
+//! 3. No connection outlasts the secret that has authenticated its other side. A node trusts several secrets,
+//!    and issues its certificate from one. In a *rotation*, another is promoted to that role, or one is
+//!    retired, which ends the trust in it.
 
 mod sources;
 
@@ -44,8 +46,10 @@ struct Configs {
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
+    /// Like `to_nodes`, but its handshake says that this node is in no ring.
     to_nodes_while_joining: Arc<ClientConfig>,
     credentials: Credentials,
+    /// `None` at a node without a secret.
     issued: Option<Issued>,
 }
 
@@ -95,16 +99,16 @@ impl RotationWatch {
         Arc::clone(tls)
     }
 
-    /// Ends when a rotation leaves the other side's certificate untrusted. It is `None` if that cannot
-    /// happen.
+    /// A future that ends when a rotation leaves the other side's certificate untrusted. `None` if this node
+    /// has no secret, or the other side has shown no certificate.
     pub fn distrusted(mut self, stream: &MaybeTlsStream) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
         let chain = self.0.as_ref().and_then(|_| stream.peer_chain())?;
         Some(Box::pin(async move {
             loop {
                 let tls = self.next().await;
                 let (configs, chain) = (tls.current(), chain.clone());
-                // The issuer's name would prove nothing: the retired key can sign an intermediate CA of any
-                // name.
+                // The whole chain is verified again, because the issuer's name would prove nothing: the
+                // retired key can sign an intermediate CA of any name.
                 if !tls.offload(async move { configs.credentials.trusts(&chain) }).await.unwrap_or(false) {
                     return;
                 }
@@ -152,6 +156,7 @@ impl NodeTls {
         let names = configs.credentials.own().map(Certificate::names_text).unwrap_or_default();
         let before = self.secret_ids();
         *self.current.write() = Arc::new(configs);
+        // A secret that was only added to the end of the list affects no connection.
         if !self.secret_ids().starts_with(&before) {
             self.rotations.send_replace(());
         }
@@ -163,13 +168,13 @@ impl NodeTls {
         self.current().issued.as_ref().map(|issued| issued.from.ids()).unwrap_or_default()
     }
 
-    /// Which certificates are not in force as they are on disk, or need a renewal that [`NodeTls::expiry`]
-    /// does not show.
+    /// Messages for the operator about certificates that cannot be loaded or issued, or that need a renewal
+    /// which [`NodeTls::expiry`] does not show.
     pub fn problems(&self) -> Vec<String> {
         self.problems.lock().clone()
     }
 
-    /// Logs a warning if the certificate expires soon.
+    /// Logs a warning if the certificate expires soon. `reminded` is the Unix time of the last such warning.
     fn warn_if_expiring(&self, reminded: &mut i64) {
         let (now, present) = (tls::now(), self.current());
         let Some(own) = present.credentials.own().filter(|c| c.not_after - now < RENEW_BEFORE_S) else {

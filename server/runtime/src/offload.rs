@@ -4,6 +4,10 @@
 //! counts the bytes that it has to convert, and above a threshold it is polled on a blocking thread. The
 //! event loop and the IO threads have a lower threshold.
 //!
+//! For example, a handler that `run_call` drives awaits `charge` before it parses a body of 1 MiB. That
+//! exceeds the threshold, so `charge` yields, and `run_call` polls the handler on a blocking thread from then
+//! on. `convert` instead runs a single closure on such a thread.
+//!
 //! Invariants:
 //! 1. A small call pays for an addition, not for a thread switch.
 //! 2. A call has a thread only while it has a slot of [`Work::Conversion`], and never while it waits for
@@ -35,8 +39,8 @@ pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
 /// so they stay resident, outside the budget, until that thread runs again or ends.
 pub const THREAD_IDLE_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start
-/// more.
+/// The threads for clients' conversions. The pool has only as many threads as there are slots. A slot is
+/// released just before its thread becomes idle, so a larger pool would start another thread in that moment.
 static CLIENT_THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut pool = Builder::new_current_thread();
     pool.max_blocking_threads(Work::Conversion.slots_max()).thread_keep_alive(THREAD_IDLE_TIME_MAX);
@@ -167,7 +171,8 @@ pub async fn convert<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     if COST.get().is_offloaded {
-        // A call that waited for a second slot would need the first again to take it.
+        // The call already runs on a blocking thread. If it waited for a second slot, it could deadlock,
+        // because it needs yet another slot to be polled again.
         return work();
     }
     let slot = account.wait_for(Work::Conversion, false).await;
@@ -230,6 +235,7 @@ pub async fn run_call<T: Send + 'static>(
     mut call: Call<T>,
 ) -> T {
     let mut cost = Cost { bytes: 0, bytes_max: inline_bytes_max, is_offloaded: false };
+    // This ends with `Ready` if the call has finished here, and with `Pending` if it has to be offloaded.
     let mut polled = poll_fn(|context| match poll_counted(&mut call, &mut cost, context.waker()) {
         Poll::Pending if cost.bytes <= inline_bytes_max => Poll::Pending,
         polled @ (Poll::Pending | Poll::Ready(_)) => Poll::Ready(polled),

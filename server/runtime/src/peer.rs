@@ -106,7 +106,7 @@ pub struct PeerOptions {
     pub frame_bytes_max: usize,
     /// Receiving a frame that needs more memory than this when decoded closes the connection.
     pub decoded_bytes_max: usize,
-    /// An attempt or a reply that has been queued for this long is dropped.
+    /// An operation's attempt, or the reply to one, that has been queued for this long is dropped.
     pub operation_deadline: Duration,
     /// The size limit of one peer's send queue.
     pub queue_bytes_max: usize,
@@ -137,7 +137,7 @@ pub struct PeerOptions {
     pub access: Arc<AccessControl>,
     /// A peer with another ring name is refused.
     pub ring_name: Option<String>,
-    /// When this process started. Of two with one node id, the later gives way.
+    /// When this process started. Of two processes with one node id, the later one gives way.
     pub started_at: SystemTime,
 }
 

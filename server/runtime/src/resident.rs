@@ -1,8 +1,9 @@
 //! Compares the resident size of the process with what the budget counts, and acts on the difference.
 //!
-//! When memory that nothing counts has grown, a pass of the [`Defragmenter`] returns it. What remains makes
-//! the budget admit fewer large calls at once. If the process exceeds its limit all the same, the core delays
-//! the writes that add data. Each reading also applies the machine's [supply](crate::supply).
+//! When memory that nothing counts has grown, a *pass* of the [`Defragmenter`] returns it to the system. What
+//! remains above a tolerance is the *excess*, which makes the budget admit fewer large calls at once. If the
+//! process exceeds its limit all the same, the core delays the writes that add data, which is a *pause*. Each
+//! reading also applies the machine's [supply](crate::supply).
 //!
 //! Invariants:
 //! 1. The resident size never reduces the memory for data, and costs no history. A pause of growth ends
@@ -97,7 +98,7 @@ impl Reading {
     }
 
     /// Whether the memory that a pass may return exceeds the room that is left. So a node far from its limit
-    /// is left alone.
+    /// is left alone. `residue_bytes` is the uncounted memory that the last pass could not return.
     fn is_worth_a_pass(self, residue_bytes: usize) -> bool {
         let gain_bytes = self.uncounted_bytes().saturating_sub(residue_bytes.max(TOLERATED_BYTES));
         gain_bytes > self.room_bytes().max(self.step_bytes())
@@ -202,12 +203,13 @@ impl ResidentWatch {
     #[cold]
     fn read(&mut self, now: Time, core: &mut dyn Core, budget: &Budget) {
         self.next_reading_at = now + READING_INTERVAL_MAX;
-        // A busy thread never parks.
+        // A thread returns freed memory when it parks, which a busy thread never does.
         allocator::trim();
         let Some(reading) = Reading::take(core, budget) else { return };
         allocator::set_near_limit(reading.is_near_limit());
-        // Only live data is sure to be resident. Log entries share their values with it, and grants come
-        // before their allocations.
+        // The residue shrinks with the process: it is at most the resident memory that is not live data. The
+        // other counted memory need not be resident, because log entries share their values with the live
+        // data, and grants come before their allocations.
         self.residue_bytes =
             self.residue_bytes.min(reading.resident_bytes.saturating_sub(reading.live_bytes));
 
@@ -216,6 +218,7 @@ impl ResidentWatch {
         if budget.limits().is_memory_shared
             && let Some(supply) = self.supply.read()
         {
+            // The uncounted memory that has appeared since the last pass is taken to be gaps in the heap.
             let gap_bytes = reading.uncounted_bytes().saturating_sub(self.residue_bytes);
             let data_bytes_max = supply.data_bytes_max(reading.counted_bytes, gap_bytes);
             let withheld_bytes = budget.limits().data_bytes_max().saturating_sub(data_bytes_max);

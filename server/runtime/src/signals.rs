@@ -48,7 +48,7 @@ const NAMED: [(StopSignal, Number); 6] = [
     (StopSignal::CpuLimit, Number::XCPU),
 ];
 const TIMERS: [Number; 2] = [Number::VTALARM, Number::PROF];
-/// SIGXFSZ would kill the process when its log reaches the size limit.
+/// Signals that are caught and ignored. SIGXFSZ would kill the process when its log reaches the size limit.
 const NON_STOP_SIGNALS: [Number; 4] = [Number::USR1, Number::USR2, Number::IO, Number::XFSZ];
 
 /// All shutdown signals.
@@ -76,6 +76,7 @@ impl StopSignal {
 #[derive(Debug)]
 pub struct StopSignals {
     stops: Vec<(StopSignal, Signal)>,
+    /// The signals that are only logged.
     others: Vec<(i32, Signal)>,
     state: ShutdownState,
 }

@@ -20,8 +20,8 @@ use platform::types::MemoryPool;
 use ring::to_u64;
 use tracing::{info, warn};
 
-/// The *floor* is the part of a pool that data leaves free, for calls, for writes under way and for the other
-/// processes.
+/// A *pool* is the memory of the machine or of a cgroup. Its *floor* is the part that data leaves free, for
+/// calls, for writes under way and for the other processes.
 const FLOOR_DIVISOR: usize = 8;
 const FLOOR_BYTES_MAX: usize = 512 << 20;
 /// Gaps in the heap count as free up to this fraction of the floor, which has to hold them if they cannot be
@@ -43,6 +43,8 @@ impl Supply {
         Supply { available_bytes, floor_bytes: (total_bytes / FLOOR_DIVISOR).min(FLOOR_BYTES_MAX) }
     }
 
+    /// The pool with the least spare memory. Adding the largest floor keeps the difference from going below
+    /// 0.
     fn tightest(pools: Vec<MemoryPool>) -> Option<Supply> {
         pools
             .into_iter()
@@ -55,13 +57,14 @@ impl Supply {
         self.available_bytes.saturating_sub(self.floor_bytes)
     }
 
-    /// Whether a pass has to return these gaps to the system before the node can use them for data.
+    /// Whether a pass of the defragmenter has to return these gaps to the system before the node can use them
+    /// for data.
     pub(crate) fn is_worth_a_pass(self, gap_bytes: usize) -> bool {
         gap_bytes > self.spare_bytes().max(self.floor_bytes / GAPS_DIVISOR)
     }
 
     /// What the data of a node may use, if the node counts `used_bytes` and has freed `gap_bytes` that are
-    /// still resident.
+    /// still resident. `usize::MAX` if the supply sets no limit (invariant 1).
     pub(crate) fn data_bytes_max(self, used_bytes: usize, gap_bytes: usize) -> usize {
         if self.spare_bytes() > used_bytes.max(DATA_BYTES_MIN) {
             return usize::MAX;
@@ -76,6 +79,7 @@ impl Supply {
 pub(crate) struct SupplyWatch {
     pools: Option<MemoryPools>,
     latest: Option<Supply>,
+    /// Whether a shortage has been logged, and its end has not.
     is_short: bool,
 }
 

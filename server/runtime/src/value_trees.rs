@@ -11,6 +11,7 @@ pub fn reply_bytes(reply: &Reply) -> usize {
     if let Reply::Value { value, .. } = reply {
         value.as_ref().map_or(0, wire_tree_bytes)
     } else if let Reply::Refused { value, .. } = reply {
+        // The error of a refused write leaves out a larger value.
         value.iter().filter(|v| v.as_bytes().len() <= CONFLICT_VALUE_BYTES_MAX).map(wire_tree_bytes).sum()
     } else if let Reply::Keys(page) = reply {
         page.keys.iter().flat_map(|k| &k.value).map(wire_tree_bytes).sum()
@@ -29,7 +30,7 @@ pub fn reply_bytes(reply: &Reply) -> usize {
     }
 }
 
-/// The same for the events of a watch.
+/// Like `reply_bytes`, for the events of a watch.
 pub fn revision_bytes(revision: &RevisionEvents) -> usize {
     revision.events.iter().map(|e| items_tree_bytes([&e.current]) + items_tree_bytes(&e.previous)).sum()
 }
@@ -45,7 +46,7 @@ fn txn_tree_bytes(txn: &TxnResult) -> usize {
     txn.results.iter().map(result_bytes).sum()
 }
 
-/// The same for some items.
+/// Like `reply_bytes`, for keys of a collection.
 pub fn items_tree_bytes<'a>(items: impl IntoIterator<Item = &'a CollectionItem>) -> usize {
     items.into_iter().flat_map(|item| &item.value).map(wire_tree_bytes).sum()
 }

@@ -7,8 +7,8 @@
 //! Invariants:
 //! 1. The event loop never waits for the disk.
 //! 2. After a failed write or sync, no batch is reported as synced.
-//! 3. Neither is one after a file of the log has vanished. The process then goes on, because its memory may
-//!    hold the only copy.
+//! 3. No batch is reported as synced after a file of the WAL has vanished (`presence`). The process then
+//!    keeps running, because its memory may hold the only copy.
 
 mod diagnosis;
 mod presence;
@@ -54,7 +54,7 @@ pub(crate) enum WalInput {
     Space(WalSpace),
     /// The batches up to this one have to become obsolete, so that a damaged segment can be deleted.
     Damaged(u64),
-    /// The pass that the event loop has asked for has ended, with or without finding damage.
+    /// The scrubber's pass that the event loop has asked for has ended, with or without finding damage.
     Scrubbed { has_damage: bool },
     /// Files of the log have vanished. Nothing follows this.
     DiskGone,
@@ -81,6 +81,7 @@ pub struct WalPort {
 #[derive(Debug)]
 pub(crate) struct BatchSender {
     jobs: Sender<WalJob>,
+    /// The largest size that the WAL can reach with the present data. The writer reserves space for it.
     peak_bytes: Arc<AtomicU64>,
     /// The size of the data when `peak_bytes` was estimated.
     estimated_at: Option<usize>,
@@ -216,7 +217,7 @@ impl Writer {
         let vanished = match self.write_all(queue) {
             Ok(()) => return Ok(()),
             Err(WriterFailure::Vanished(vanished)) => vanished,
-            // Operations in a deleted directory fail too.
+            // A storage error may only be the effect of a deleted directory, which must not end the process.
             Err(WriterFailure::Storage(error)) => match self.presence.check_all(self.wal.needed_files()) {
                 Ok(()) => return Err(self.root_cause(error)),
                 Err(vanished) => vanished,
@@ -228,11 +229,13 @@ impl Writer {
         error!(%dir, cause = %vanished, fix, "the data directory is gone: this node acknowledges no more writes");
         self.notify(WalInput::DiskGone);
         drop(self);
+        // The node keeps running (invariant 3), so its batches are discarded until the event loop ends.
         queue.iter().for_each(drop);
         Ok(())
     }
 
-    /// Replaces the error of a poisoned log by the one with which maintenance poisoned it.
+    /// A failure in one thread poisons the WAL, so that all later calls fail with `Poisoned`. This replaces
+    /// that error by the original one of the maintenance thread.
     fn root_cause(&self, error: Error) -> Error {
         let is_poisoned = matches!(error, Error::Poisoned);
         is_poisoned
@@ -244,6 +247,7 @@ impl Writer {
     fn write_all(&mut self, queue: &Receiver<WalJob>) -> Result<(), WriterFailure> {
         self.check_files()?;
         self.check_space(false)?;
+        // The time and the WAL's position at the last check of the free space.
         let mut checked = (Instant::now(), self.position);
         loop {
             match queue.recv_timeout(SPACE_INTERVAL_IDLE) {
@@ -329,6 +333,8 @@ impl Writer {
         }
     }
 
+    /// Reads the free space, and tells the event loop what has changed. `is_blocked` says that a batch has
+    /// just failed for lack of space.
     fn check_space(&mut self, is_blocked: bool) -> Result<(), Error> {
         let (used_bytes, free_bytes) = (self.wal.used_bytes(), self.wal.free_bytes()?);
         let (was_full, peak_bytes) = (self.stats.is_full(), self.peak_bytes.load(Ordering::Relaxed));

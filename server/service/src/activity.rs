@@ -8,6 +8,8 @@ use store::Key;
 use store::collection::KeyRange;
 use telemetry::recent::{ActivityReport, Name, Shown};
 
+/// Whether the caller may read what `name` stands for. The statistics keep only the beginning of a name that
+/// is long or not UTF-8 (`Shown::Prefix`), which needs a permission for everything that begins so.
 fn may_see(caller: &Caller, name: Name<'_>) -> bool {
     let may_read_in = |collection: Shown<'_>, scope: Scope<'_>| {
         // A prefix of a collection's name grants all of its keys. Any other permission is for the exact name.

@@ -42,6 +42,7 @@ pub(crate) async fn missing_members(handle: &NodeHandle, s: &NodeStatus) -> Vec<
     };
     // The member table forgets a dead memory-only node, but its partitions do not.
     let holders = partitions.iter().flat_map(|p| &p.members).filter(|(_, is_live)| !is_live).map(|(n, _)| *n);
+    // A memory-only node is not missing if a live one has taken its address, as after a restart.
     let is_taken =
         |dead: NodeRef| members.iter().any(|m| m.condition.is_live() && m.info.node.addr == dead.addr);
     let lost = members.iter().filter(|m| !m.condition.is_live() && m.condition.life != Life::Left);
@@ -156,8 +157,8 @@ fn no_room(own: &NodeStatus, cause: String) -> Diagnostic {
     )
 }
 
-/// Why the core has given up an unfinished handover, if it has. While it goes on, other members may still
-/// take the replicas.
+/// Why the core has given up the handover of a node that was asked to leave, which is then a member again.
+/// `None` while the handover goes on, because other members may still take the replicas.
 pub(crate) fn refused_handover(own: &NodeStatus) -> Option<Diagnostic> {
     if own.phase != Phase::Member {
         return None;

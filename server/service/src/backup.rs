@@ -1,4 +1,8 @@
 //! Backup and restore: the calls that the protocols offer, and their errors.
+//!
+//! The core does the work in *steps*, each of which is one `BackupRequest`. A restore of the ring takes three
+//! calls: one begins it, one loads each block of the file, and one finishes it. `Caller::default()` stands
+//! for the node's own permissions.
 
 mod collection;
 mod contents;
@@ -217,7 +221,8 @@ impl Api {
             backup: r.fingerprint,
             first_version: r.first_version,
         })?;
-        // The restored ring would replace that one, which would then close itself.
+        // If a later ring has replaced the backup's ring, the restored ring would in turn replace that later
+        // one, which would then close itself. A `source_ring` of 0 means that the data is from no ring.
         if r.source_ring != 0
             && let Some(later) = node.successor_elsewhere(Tenure::first(RingId(r.source_ring))).await
         {

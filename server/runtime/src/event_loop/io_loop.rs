@@ -19,7 +19,8 @@ use rustc_hash::FxHashMap;
 use std::sync::Arc;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// A request counts as one more for each so many bytes, which limits a batch to about 4 MiB.
+/// A request's weight is 1, plus 1 for each so many of its bytes. Admission control counts weights, which
+/// limits a batch to about 4 MiB.
 const WEIGHT_BYTES: usize = 8 << 10;
 /// The weight of the requests that a thread has sent and the event loop has not started.
 const IN_TRANSIT_MAX: usize = 2 * REQUESTS_PER_ITERATION_MAX;
@@ -35,7 +36,8 @@ pub(super) struct RequestBatch {
 #[derive(Default)]
 pub(super) struct ReplyBatch {
     replies: Vec<(CallbackId, Result<Reply, DeadlineExpired>)>,
-    /// Their part of the bytes that the thread has not delivered.
+    /// The bytes that the IO thread has to convert. They count towards its backlog until it has run the
+    /// callbacks (invariant 3).
     bytes: usize,
 }
 
@@ -44,6 +46,7 @@ pub(super) struct IoLoop {
     pub(super) clock: CachedClock,
     pub(super) admission: RefCell<RequestAdmission>,
     callbacks: RefCell<FxHashMap<CallbackId, ReplyCallback>>,
+    /// The id of the next callback.
     callback_last: Cell<u64>,
     unsent: RefCell<Vec<(CallbackId, Submission)>>,
     unsent_weight: Cell<usize>,
@@ -122,7 +125,7 @@ impl IoLoop {
 /// The event loop's end of the way back to one IO thread.
 pub(super) struct ReplySender {
     unsent: ReplyBatch,
-    /// It holds at most one reply for each call that the thread has open.
+    /// The channel needs no bound, because it holds at most one reply for each call that the thread has open.
     batches: mpsc::UnboundedSender<ReplyBatch>,
     backlog: Arc<InTransit>,
 }

@@ -8,8 +8,8 @@ use ring::Time;
 use rustix::time::{ClockId, clock_gettime};
 use telemetry::metrics::LongestIterations;
 
-/// Reading the CPU clock is a system call, so iterations share a reading. One therefore appears up to this
-/// much too long.
+/// Reading the CPU clock is a system call, so it is read at most this often. The iterations between two
+/// readings count as one, which may therefore appear up to this much too long.
 const READING_INTERVAL: Duration = Duration::from_millis(1);
 /// An iteration is recent during its own period and the next, so that a scrape every minute misses none.
 const PERIOD: Duration = Duration::from_mins(1);
@@ -22,6 +22,7 @@ pub(super) fn thread_cpu_time() -> Duration {
 #[derive(Debug)]
 pub(super) struct IterationMeter {
     read_at: Time,
+    /// The thread's CPU time at `read_at`.
     cpu_time: Duration,
     period_began: Time,
     longest_in_period: Duration,

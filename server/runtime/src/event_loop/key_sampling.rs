@@ -1,7 +1,7 @@
 //! Passes the keys of requests to the statistics of hot keys.
 //!
-//! Only single keys count, and each once for an operation: a range is no key, and a commit does not repeat
-//! its reads.
+//! Only the keys that a request names one by one count, and ranges do not. A transaction's keys count in the
+//! call that has their steps, and not again when the commit checks its earlier reads.
 
 use messages::collections::Query;
 use messages::keys::KeyQuery;
@@ -29,7 +29,8 @@ impl ComparedKey {
     }
 }
 
-/// Records the keys of a client's operation.
+/// Records the keys of a client's operation. For a sampled edit that compares a single key, returns that key,
+/// so that the caller can record a conflict when the reply arrives.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other requests name no single key")]
 pub(super) fn record_keys(hot: &HotKeys, request: &Request, kind: OperationKind) -> Option<Box<ComparedKey>> {
     let plain = |key| _ = hot.record_access(None, key);

@@ -106,7 +106,8 @@ pub fn start(mut setup: LoopSetup) -> io::Result<LoopThread> {
             runtime.shutdown_background();
             ended
         });
-        // Their connections are closed before the node starts over. A panic has already been reported.
+        // Waiting for the IO threads ensures that their connections are closed before the node starts over.
+        // If one has panicked, that has already been reported.
         io_threads.into_iter().for_each(|thread| drop(thread.join()));
         // The receiver may have been dropped.
         let _ =
@@ -151,6 +152,7 @@ async fn run_with(
     if let Some(listen) = clients {
         listen(ClientThreads::start(&event_loop, io_threads, handles)?)?;
     }
+    // The core learns of a memory shortage only in an iteration, and then frees history.
     let (trimming, budget) = (event_loop.clone(), Arc::clone(event_loop.0.peers.budget()));
     task::spawn_local(async move {
         loop {
@@ -158,13 +160,15 @@ async fn run_with(
             trimming.schedule_iteration();
         }
     });
-    // As spawned tasks they are woken without a system call, and run after the tasks that were already ready.
+    // The loop and the forwarding of calls are spawned, because such tasks are woken without a system call,
+    // and run after the tasks that were already ready.
     let (driver, alarm) = (event_loop.clone(), Alarm::new()?);
     task::spawn_local(async move { driver.drive(alarm).await });
     let taking = task::spawn_local(forward_calls(calls, CoreHandle::direct(event_loop.clone())));
     tokio::select! {
         () = stopped.cancelled() => {}
-        // It fails only on a panic, which has already been reported.
+        // The task ends when all node handles are dropped. It fails only on a panic, which has already been
+        // reported.
         _ = taking => {}
     }
     event_loop.abandon_requests();

@@ -1,4 +1,5 @@
-//! Callers that wait for a reply from the core.
+//! The event loop's record of a request while its caller waits for the reply, and how requests are classified
+//! for metrics and for fairness between tenants (`fair_queue`).
 
 use super::fair_queue::InFlight;
 use super::key_sampling::ComparedKey;
@@ -14,8 +15,8 @@ use store::collection::{RangeEnd, Txn};
 use telemetry::metrics::OperationKind;
 use telemetry::traces::{OpenSpan, TraceParent};
 
-/// The key that the readiness probe reads, or the prefix of another while its partition has no quorum. They
-/// are never written.
+/// The key that the readiness probe reads. While its partition has no quorum, the probe reads other keys with
+/// this prefix. None of them is ever written.
 pub const PROBE_KEY: &[u8] = b"kvnode/self-probe";
 
 /// The request's deadline passed before the core replied.
@@ -31,11 +32,12 @@ pub(super) struct Submission {
     /// `None` for the node's own requests.
     pub(super) tenant: Option<Tenant>,
     pub(super) parent: Option<TraceParent>,
+    /// When it was submitted.
     pub(super) began: Time,
-    /// How long it had waited in queues by then.
+    /// How long it had waited in the node's queues before `began`.
     pub(super) waited: Duration,
-    /// How long its connection had waited for admission. That counts towards its latency, but not its
-    /// deadline.
+    /// How long it lay unread in its socket while its connection waited for admission. That counts towards
+    /// its latency, but not its deadline.
     pub(super) unread: Duration,
     pub(super) timeout: Option<Duration>,
 }
@@ -55,18 +57,20 @@ pub(super) enum ReplyHandler {
 pub(super) struct ReplyWaiter {
     /// `None` once its deadline has passed.
     pub(super) handler: Option<ReplyHandler>,
-    /// `None` while it waits for its turn.
+    /// Its place among its tenant's operations in flight; `None` while it waits for its turn.
     pub(super) place: Option<InFlight>,
+    /// When it was submitted, moved back by `Submission::waited`.
     pub(super) began: Time,
     pub(super) unread: Duration,
+    /// `None` if the metrics do not count it.
     pub(super) operation: Option<OperationKind>,
     pub(super) deadline: Option<Time>,
     pub(super) span: Option<Box<OpenSpan>>,
     pub(super) compared: Option<Box<ComparedKey>>,
 }
 
-/// Whether a request waits for its tenant's turn. A renewal does not, because its lease would expire
-/// meanwhile.
+/// Whether a request waits for its tenant's turn. The renewal of a lease does not, because the lease would
+/// expire meanwhile.
 pub(super) fn takes_turns(request: &Request, kind: Option<OperationKind>) -> bool {
     kind.is_some_and(|kind| kind != OperationKind::Probe)
         && !matches!(request, Request::Query { query: Query::Renew(_), .. })

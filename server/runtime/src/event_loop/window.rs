@@ -2,7 +2,8 @@
 //!
 //! The window follows TCP Vegas (Brakmo and Peterson, 1995): it grows while that does not make the tenant's
 //! operations slower. A slow disk or network therefore gets enough operations to be used fully, but no queue
-//! builds up in front of other tenants' operations.
+//! builds up in front of other tenants' operations. The size is adjusted after each *round*, in which as many
+//! operations complete as the window holds.
 
 use core::time::Duration;
 

@@ -90,9 +90,11 @@ pub(super) struct Issued {
 
 pub(super) struct CertificateSources {
     files: WatchedFiles<Credentials>,
-    /// Its expiry is only a finding, so that it cannot keep a ring from starting.
+    /// The certificate of `--public-cert-file`. Its expiry is only a finding, so that it cannot keep a ring
+    /// from starting.
     public: WatchedFiles<Option<Identity>>,
     secrets: Option<Arc<LoadedSecrets>>,
+    /// The names in the certificate that is issued from the secret.
     names: Vec<String>,
     pub(super) issued: Option<Issued>,
     issue_error: Option<Error>,

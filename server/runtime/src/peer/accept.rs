@@ -1,4 +1,8 @@
 //! Accepts the connections that peers open, and answers their handshakes.
+//!
+//! A connection passes these steps: TLS, the peer's `Hello` and this node's `Welcome`, the peer's proofs of a
+//! token if both have a login (`token`), and the MTU probe (`connect`). A failure caused by the settings of a
+//! ring's member is recorded, because it may mean that this node is locked out (`lockout`).
 
 use super::connect::echo_mtu_probe;
 use super::handshake::{HandshakeError, ONLY_PRIVATE, ONLY_TLS, preview, read_handshake, write_handshake};
@@ -35,6 +39,7 @@ This is kvnode's overlay port, for traffic between nodes. Clients use the client
 pub(super) struct AcceptedPeer {
     sender: NodeRef,
     protocol: u32,
+    /// Above 0 if the peer is starting, and connects only to say how much of its data directory it has read.
     loaded_bytes: u64,
     /// Whether it has proved a token.
     is_proved: bool,
@@ -91,8 +96,8 @@ async fn serve_connection(
     }
 }
 
-/// Performs both handshakes. Returns the connection, the peer and the protocol version if it is accepted,
-/// which needs a slot.
+/// Performs the TLS handshake and the peer handshake. `None` if the peer is refused. `has_slot` says whether
+/// this node can take another connection. If not, the peer still learns who this node is.
 pub(super) async fn answer_peer(
     stream: TcpStream,
     from: SocketAddr,
@@ -146,6 +151,7 @@ async fn accept_tls(
     // Closing with unread data would reset the connection and discard the response.
     let mut unread = [0u8; 1024];
     let count = socket.read(&mut unread).await.unwrap_or(0);
+    // Only a ring's member can lock this node out. A `Hello` that cannot be decoded may be from one.
     let hello = read_handshake(&mut &unread[..count]).await.ok().and_then(|body| Hello::decode(body).ok());
     if hello.map_or(unread.starts_with(&Hello::MAGIC), |hello| hello.ring.is_some()) {
         peers.record_tls_mismatch(from, tls::Error::NoTls);
@@ -217,6 +223,7 @@ async fn accept_handshake(
     let exchange = Exchange::begin(peers, Side::Accepting, stream);
     let (is_admitted, public) =
         (peers.admits(stream, from.ip()), PeerError::Public { ip: from.ip().to_canonical() });
+    // A peer with a public address is accepted only if it proves a token, and this handshake has no proofs.
     if !is_admitted && !exchange.has_proofs(&identity) {
         if name_conflict.is_none() {
             report(public);
@@ -237,13 +244,14 @@ async fn accept_handshake(
     } else {
         refusal(peers, HandshakeRejection::Busy)
     };
-    // Before the answer is written, which fails if the peer has not waited for it.
+    // Report this before writing the answer, because the write fails if the peer has not waited for it.
     if answer.result == Err(HandshakeRejection::Version) {
         report(PeerError::Version { addr, theirs: hello.protocol, ours: answer.protocol });
     }
     let own =
         Identity { proofs: exchange.prove(&hello, peers.me.id, &identity), ..exchange.identity.clone() };
     write_handshake(stream, &own.append_to(answer.encode())).await?;
+    // A duplicate is refused too, but its proofs are read first, to learn whether to believe it.
     if let Err(why) = answer.result
         && !is_duplicate
     {
@@ -262,7 +270,7 @@ async fn accept_handshake(
         report(public);
         return Ok(None);
     }
-    // Only now, because this node may stop for a duplicate.
+    // A duplicate can make this node stop, so it is recorded only after it has passed the checks above.
     peers.note_duplicate(hello.sender, hello.ring, &identity);
     let Ok(protocol) = answer.result else { return Ok(None) };
     echo_mtu_probe(stream, hello.packet_bytes).await?;

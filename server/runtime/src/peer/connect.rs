@@ -25,7 +25,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-/// Connections use no jumbo frames, because even an idle one regularly sends a full-size packet.
+/// Connections use no jumbo frames. Even an idle one regularly sends a full-size packet (`padding`), and a
+/// larger size would multiply that traffic.
 const MTU_MAX: u16 = 1500;
 /// The largest probe, which comes from a node that does use jumbo frames.
 const PACKET_BYTES_MAX: usize = 9000;
@@ -221,6 +222,7 @@ pub async fn report_loading(me: NodeRef, options: PeerOptions, addr: SocketAddr,
     }
 }
 
+/// Opens one connection with packets of at most `mtu_limit`, and performs the handshakes and the MTU probe.
 async fn attempt(
     addr: SocketAddr,
     peers: &Peers,
@@ -267,8 +269,8 @@ async fn open(addr: SocketAddr, mtu_limit: Option<u16>) -> io::Result<TcpStream>
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     let segment_bytes = mtu_limit.unwrap_or(MTU_MAX) - head_bytes(addr);
     let clamped = SockRef::from(&socket).set_tcp_mss(segment_bytes.into());
-    // Some systems refuse this size before the connection is open. Without a black hole, that only costs
-    // traffic.
+    // Some systems refuse to set the size before the connection is open. If the path has no black hole,
+    // larger packets only cost traffic, so the error is ignored.
     if mtu_limit.is_some() {
         clamped?;
     }

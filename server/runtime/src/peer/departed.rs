@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 /// How many ids are remembered.
 const DEPARTED_MAX: usize = 64;
-/// A durable node can return, and a connection does not always notice that its peer's host is gone.
+/// A durable node counts as departed only for this long. It can return to the address, and the connection to
+/// the node that took its place does not always notice that the host is gone.
 const DURABLE_RECHECK_AFTER: Duration = Duration::from_secs(1);
 
 /// The ids that were not found at one address, and when.

@@ -20,8 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWERS_MAX: usize = 64;
 
 /// Asks who is at `addrs`, before this node starts. Returns a duplicate that has precedence: one that serves,
-/// or that started earlier and keeps its id. Duplicates that start at the same time get their answer from
-/// `listener` meanwhile.
+/// or that started earlier and keeps its id. Meanwhile it answers handshakes on `listener`, because a
+/// duplicate may be starting at the same time.
 pub async fn find_duplicate(
     listener: &TcpListener,
     peers: &Arc<Peers>,

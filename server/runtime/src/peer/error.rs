@@ -180,7 +180,7 @@ impl PeerError {
         }
     }
 
-    /// Whether a node of this ring may be running at the address all the same.
+    /// Whether a node of this ring may be running at the address despite the error.
     pub(super) fn may_hide_member(&self) -> bool {
         match self {
             PeerError::Connect { .. }

@@ -1,5 +1,5 @@
 //! The large writes that this node has forwarded to a leader, and that may return in an `Accept`
-//! (`proto::peer::echo`).
+//! (`proto::peer::echo`). Decoding that `Accept` then shares the write's values instead of copying them.
 //!
 //! Invariants:
 //! 1. Each iteration of the event loop drops the writes whose operations have ended, so that no value

@@ -1,4 +1,6 @@
-//! Fragments, in which frames of different classes share a connection.
+//! Splits long frames into fragments, so that they do not block other messages on the connection. Each of
+//! three classes of messages (`messages::link`) has a *channel*, and the fragments of different channels
+//! interleave.
 //!
 //! A fragment is a frame whose length has the bit [`FRAGMENT_BIT`] set. It has this header, in little endian,
 //! and then the next bytes of an ordinary frame without its length:
@@ -31,6 +33,7 @@ pub(super) struct FragmentHeader {
     pub(super) channel: usize,
     partition: u32,
     pub(super) frame_bytes: usize,
+    /// The size of the frame as it travels, which is less than `frame_bytes` if it is compressed.
     pub(super) packed_bytes: usize,
 }
 

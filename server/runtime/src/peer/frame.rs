@@ -1,4 +1,4 @@
-//! Framing.
+//! Assembles messages into frames for writing, and reads the length of a frame that arrives.
 //!
 //! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`, and
 //! perhaps a checksum.

@@ -9,14 +9,15 @@ use tokio::time::timeout;
 
 /// The bytes that one semaphore permit stands for.
 const PERMIT_BYTES: usize = 64 << 10;
-/// How long one frame keeps others waiting. On a slow link it takes longer, and then only counts towards the
-/// node's memory.
+/// The longest that one frame keeps others waiting. A frame that takes longer, as on a slow link, gives up
+/// its permits, but still counts towards the node's memory.
 const HOLD_MAX: Duration = Duration::from_millis(400);
 
 /// The memory budget for large frames in one direction.
 #[derive(Debug)]
 pub(super) struct FrameBudget {
     free: Arc<Semaphore>,
+    /// The number of permits, including those in use.
     all: u32,
     pub(super) account: Account,
 }
@@ -24,6 +25,7 @@ pub(super) struct FrameBudget {
 /// The memory held by one large frame, released on drop.
 #[derive(Debug)]
 pub(super) struct FramePermit {
+    /// Dropping it tells the task that holds the permits to release them. `None` for a frame without permits.
     _held: Option<oneshot::Sender<()>>,
     _grant: Grant,
 }

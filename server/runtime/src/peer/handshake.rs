@@ -1,4 +1,7 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
+//!
+//! The connecting side sends the `Hello`, and the accepting side answers. Each message ends with its sender's
+//! `Identity`. If both sides have a login, a third message has the connecting side's proofs (`token`).
 
 use super::token::{self, Exchange, Side};
 use super::{PeerError, Peers};
@@ -26,8 +29,8 @@ pub(super) struct Answer {
     pub(super) identity: Identity,
     /// Whether it has proved a token.
     pub(super) is_proved: bool,
-    /// Whether it may be a peer. Only then does its claim to this node's id count, for which this node may
-    /// stop.
+    /// Whether it meets this node's requirements for a peer's token or address. Only then is it believed if
+    /// it claims this node's id, which can make this node stop.
     pub(super) is_credible: bool,
 }
 
@@ -141,7 +144,7 @@ pub(super) async fn perform_handshake(
         let proofs = if is_proved { exchange.prove(hello, welcome.sender.id, &identity) } else { Vec::new() };
         let third = Identity { proofs, ..Identity::default() };
         let sent = write_handshake(stream, &third.append_to(Vec::new())).await;
-        // A duplicate of the previous release has not waited for it.
+        // A duplicate that runs the previous release closes the connection without waiting for this message.
         if !is_duplicate {
             sent.map_err(broken)?;
         }

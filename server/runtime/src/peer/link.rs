@@ -1,8 +1,12 @@
 //! The outbound link to one address: its connection, and the task that reconnects.
 //!
-//! An iteration writes its messages directly. The task writes what the socket did not accept then, and
-//! reports to the core. The send queue ends with its connection, since the protocols have to find out anyway
-//! what that has lost.
+//! An iteration of the event loop *stages* its messages, and then writes them directly in a flush. The task
+//! writes what the socket did not accept then, and reports to the core. The send queue is dropped with its
+//! connection, since the protocols have to recover from what a broken connection has lost anyway.
+//!
+//! A connection reaches one node, but messages may be for other nodes that had or have the address. A message
+//! without a connection to its recipient is *held*. The task connects for the oldest held message, and drops
+//! those whose recipient turns out not to be there (`departed`).
 
 use super::connect::{PeerConnection, connect, wait_for_full_mtu};
 use super::departed::Departed;
@@ -51,9 +55,11 @@ struct HeldMessage {
 struct LinkState {
     held: VecDeque<HeldMessage>,
     held_bytes: usize,
+    /// The connection, with its send queue.
     open: Option<Sender>,
     /// This link's part of [`Peers::waiting`].
     waiting: usize,
+    /// Whether a message was staged since the last flush.
     is_staged: bool,
     is_closed: bool,
 }
@@ -132,7 +138,8 @@ impl Link {
     pub(super) fn flush(&self, peers: &Peers) {
         let state = &mut *self.state.borrow_mut();
         state.is_staged = false;
-        // The task detects a broken connection.
+        // A write error is only passed to the task as a wakeup: its own write then finds the connection
+        // broken.
         let is_done =
             state.open.as_mut().is_some_and(|open| open.write(peers).is_ok() && !open.is_report_due);
         state.recount(peers);
@@ -223,6 +230,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
             notify_lost(&link, &on_input, &dropped);
             continue;
         }
+        // The connection starts with the last MTU limit, unless full-size packets have passed since.
         let before = mtu_limit.filter(|_| !core::mem::take(&mut is_mtu_restored));
         let rotations = RotationWatch::new(peers.secure());
         match connect_and_report(&link, &peers, &on_input, expected, before, &mut has_stranger).await {
@@ -264,6 +272,8 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
             }
             Err(e) => {
                 report(&link, &peers, &e);
+                // Another node has answered. Its messages can go out at once, and all other recipients are
+                // gone.
                 if let PeerError::WrongNode { real, .. } = e
                     && expected != NodeId::ANY
                 {
@@ -283,9 +293,9 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     }
 }
 
-/// Connects, and tells the core what is at the address. `has_stranger` says that the last connection was
-/// accepted by something that is no member, so that another accepted connection means nothing before its
-/// handshake.
+/// Connects, and tells the core what is at the address. An address is normally reported as occupied as soon
+/// as it accepts the connection. `has_stranger` says that the last connection was accepted by something that
+/// is no member. The report then waits for the result of the handshake.
 async fn connect_and_report(
     link: &Link,
     peers: &Arc<Peers>,
@@ -386,8 +396,9 @@ async fn write_all_messages(
             (open.take_report(), open.wants_write(), open.waiting() == 0, open.written_at)
         };
         report.into_iter().for_each(|report| on_input(PeerInput::Link(peer, LinkEvent::Report(report))));
-        // Members occasionally still address a dead process. Keep the connection to its successor. One that
-        // is busy either drains or breaks, so it is not interrupted to look for another process.
+        // Held messages are for another node than the connected one, usually for a dead process that had the
+        // address. They are dropped if that node is known to be gone, or if the connection is busy writing.
+        // Otherwise the link reconnects to look for that node, once the send queue has drained.
         let is_gone = |id| gone.contains(id) || !is_drained && written_at.elapsed() < BACKLOG_REPORT_INTERVAL;
         notify_lost(link, on_input, &link.retain(peers, |id| !is_gone(id)));
         if is_drained && !link.state.borrow().held.is_empty() {
@@ -404,6 +415,7 @@ async fn write_all_messages(
             }
             idle.as_mut().reset(written_at + options.idle_after);
         }
+        // A write may have stopped at its own limit, with room left in the socket. Other tasks run first.
         let writable = async {
             tokio::task::yield_now().await;
             socket.writable().await

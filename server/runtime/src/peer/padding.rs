@@ -1,5 +1,5 @@
-//! Decides which writes are padded to a full-size packet, which detects a path that has started to drop
-//! those.
+//! Decides which writes are padded to a full-size packet, in order to detect a path that has started to drop
+//! such packets (an MTU black hole).
 //!
 //! A link that carries clients' calls is tested every second. On an idle link, that would cost as much as all
 //! other traffic, so padding is also limited to a share of the writes.

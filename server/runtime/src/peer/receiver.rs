@@ -38,10 +38,12 @@ struct Receiver<'a> {
     on_input: &'a PeerInputHandler,
     /// The memory of a large frame that arrives in one piece.
     permit: Option<FramePermit>,
+    /// The incomplete frame of each channel (`fragment`).
     channels: [Option<PartialFrame>; CHANNELS.len()],
     /// The messages that have arrived together.
     batch: DecodedFrame,
     batch_bytes: usize,
+    /// When the core was last told of progress on this connection.
     reported_at: Instant,
 }
 
@@ -206,7 +208,8 @@ impl Receiver<'_> {
 
     /// Tells the core about the frames that are incomplete.
     fn report_progress(&mut self, buffer: &[u8]) {
-        // The pings of a peer that sends no fragments are queued behind its large message.
+        // A large frame that is not fragmented blocks the peer's pings, so the core is told that the peer is
+        // alive.
         let is_blocking =
             buffer.len() > READ_BYTES_MIN && frame::head(buffer).is_some_and(|h| !h.is_fragment);
         if (is_blocking || self.channels.iter().any(Option::is_some))
@@ -229,7 +232,7 @@ impl Receiver<'_> {
         // The frame exists twice while it is decoded.
         let bytes = 2 * size_bytes;
         if self.holds_memory() {
-            // That memory is freed only if this connection is read.
+            // Waiting could deadlock: the memory that this connection holds is freed only if it is read on.
             return self.peers.inbound.exceed(bytes);
         }
         let mut permit = core::pin::pin!(self.peers.inbound.acquire(bytes));

@@ -1,5 +1,6 @@
-//! The sending side of an established connection: moves messages from its queue to its socket while that has
-//! room.
+//! The sending side of an established connection: moves messages from its send queue to its socket while the
+//! socket has room. The queue sorts messages into classes, and decides which class goes next
+//! (`messages::link`).
 //!
 //! While nothing waits, small messages are encoded straight into the write buffer. Large or compressed ones
 //! are encoded on another thread, and the other classes keep the socket busy meanwhile.
@@ -41,8 +42,8 @@ const WRITTEN_AT_ONCE_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Attachment {
     pub(super) trace: Option<Trace>,
-    /// The memory of a message that is relayed for another node. This node's own share their values with its
-    /// logs.
+    /// The memory of a message that is relayed for another node. This node's own messages need no grant,
+    /// because they share their values with its logs.
     pub(super) _grant: Option<Grant>,
 }
 
@@ -91,6 +92,7 @@ impl EncodeJob {
     }
 }
 
+/// How far a class is with the one frame of its own that it may have at a time.
 #[derive(Debug, Default)]
 enum ClassState {
     #[default]
@@ -111,12 +113,15 @@ pub(super) struct Sender {
     pub(super) jobs: Vec<EncodeJob>,
     frames: FrameBuffer,
     unsent_limit: UnsentLimit,
+    /// Whether the socket has not taken all of the last write. The rest is in `frames`, or in the TLS
+    /// session.
     is_full: bool,
     /// When the socket last became full.
     full_at: Instant,
     opened_at: Instant,
     pub(super) written_at: Instant,
     padding: Padding,
+    /// The bytes written since the last report, which tells the core the link's backlog and progress.
     unreported_bytes: usize,
     reported_at: Instant,
     pub(super) is_report_due: bool,
@@ -268,6 +273,8 @@ impl Sender {
         }
     }
 
+    /// Takes the next batch of a class from the queue. A short one goes straight into the write buffer, and
+    /// any other becomes a frame that is written in fragments.
     fn begin_batch(&mut self, now: Instant, class: Class, peers: &Peers) {
         let batch =
             self.queue.begin(self.time(now), class).expect("an idle class has a turn only if it has a batch");
@@ -282,8 +289,8 @@ impl Sender {
         }
         let has_checksums = self.frames.has_checksums;
         let job = EncodeJob { class, batch, peer: self.peer, has_checksums, compresses };
-        // A thread switch for each ordinary chunk would leave a fast link idle. Compression would stall the
-        // core.
+        // Compressing or encoding a large batch here would stall the core. Other batches are encoded here,
+        // because a thread switch for each snapshot chunk would leave a fast link idle.
         if compresses || job.is_large() {
             self.classes[class.index()] = ClassState::Encoding;
             self.jobs.push(job);

@@ -39,7 +39,7 @@ pub struct Duplicate {
     pub addr: SocketAddr,
     /// Whether it is a member of a ring.
     pub is_serving: bool,
-    /// Whether it started before this process. The two never agree on this.
+    /// Whether it started before this process. It is true for exactly one of the two.
     pub is_earlier: bool,
 }
 
@@ -51,12 +51,14 @@ pub struct Peers {
     pub(super) identity: Identity,
     /// The other process with this node's id that was in contact last.
     duplicate: watch::Sender<Option<Duplicate>>,
+    /// The id of the ring that handshakes name, or 0 while this node is in none.
     ring: AtomicU64,
     /// The number of the ring's feature level, or [`NO_LEVEL`].
     ring_level: AtomicU32,
     /// The ring that frames name. It changes only after the core's earlier messages have reached the
     /// transport.
     pub(super) frame_ring: Mutex<Option<RingId>>,
+    /// The number of messages that are queued or being written, over all links.
     waiting: AtomicUsize,
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
     lockout: Mutex<Lockout>,
@@ -120,8 +122,8 @@ impl Peers {
         self.options.secure.as_ref()
     }
 
-    /// Whether the address at the other end of a connection may be that of a peer that proves no token. With
-    /// TLS, it has shown a node's certificate.
+    /// Whether the other end of a connection is acceptable without the proof of a token. With TLS it always
+    /// is, because it has shown a node's certificate. Otherwise its address must be private or trusted.
     pub(super) fn admits(&self, stream: &MaybeTlsStream, remote: IpAddr) -> bool {
         let MaybeTlsStream::Plain(socket) = stream else { return true };
         let sources = self.options.access.sources();
@@ -182,7 +184,8 @@ impl Peers {
         self.lockout.lock().record(Instant::now(), format!("{text}; {fix}"));
     }
 
-    /// Records that a node which is in `ring`, if in any, and this node cannot work together.
+    /// Records that this node cannot work with another node, which is in `ring`. A node that is in no ring
+    /// cannot lock this one out (`lockout`).
     pub(super) fn record_mismatch(&self, ring: Option<RingId>, problem: &PeerError) {
         if ring.is_some() {
             self.lockout.lock().record(Instant::now(), format!("{problem}; {}", problem.fix()));

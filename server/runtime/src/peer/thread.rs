@@ -1,7 +1,8 @@
 //! Runs the transport on a thread of its own, which serves no client, so no client's load delays it.
 //!
 //! Invariants:
-//! 1. Messages and changes of the ring take effect in the core's order, and inputs reach the core in theirs.
+//! 1. Messages and changes of the ring id take effect in the order in which the core issued them. Inputs
+//!    reach the core in the order in which the transport produced them.
 //! 2. A flush wakes the thread at most once.
 //! 3. While the thread is behind, the event loop starts no iteration. While the loop is behind, no peer
 //!    socket is read.
@@ -57,7 +58,7 @@ impl PeerThread {
 
     fn stage(&mut self, to: NodeRef, message: Message, trace: Option<Trace>) {
         if self.staged.messages.is_empty() {
-            // A node that stops waits for this batch too.
+            // The batch counts as one waiting message, so that a node that stops waits for it too.
             self.peers.replace_waiting(0, 1);
         }
         self.staged.memory_bytes += size_of::<Message>() + size_estimate(&message);

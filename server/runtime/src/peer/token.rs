@@ -7,8 +7,9 @@
 //! Invariants:
 //! 1. A proof holds for one direction of one handshake, so it can be neither replayed nor reflected.
 //! 2. A node that requires a token keeps no connection without a proof, even one that it accepted earlier.
-//! 3. The built-in token counts only between nodes that have no other: if they have shown node certificates,
-//!    or in a ring without [`Capability::NoBuiltInToken`].
+//! 3. The built-in token, which is part of the program and so no secret, counts only between nodes that have
+//!    no other token. They must also have shown node certificates, or be in a ring without
+//!    [`Capability::NoBuiltInToken`].
 //!
 //! Source: `docs/design/bootstrap.md`, "Peers that require a login".
 
@@ -34,11 +35,12 @@ pub(super) enum Side {
 
 /// This node's part in one handshake.
 pub(super) struct Exchange {
+    /// `None` at a node without a login.
     tokens: Option<PeerTokens>,
     side: Side,
     /// Whether TLS has verified the node certificates of both sides.
     is_certified: bool,
-    /// What it says about itself.
+    /// What this node says about itself, including its challenge.
     pub(super) identity: Identity,
 }
 
@@ -57,13 +59,14 @@ impl Exchange {
         Exchange { tokens, side, is_certified: !matches!(stream, MaybeTlsStream::Plain(_)), identity }
     }
 
-    /// The tokens, if both sides have a challenge.
+    /// The tokens to prove and verify in this handshake. `None` unless both sides have a login.
     fn tokens_for(&self, theirs: &Identity) -> Option<PeerTokens> {
         let tokens = self.tokens.as_ref()?;
         if theirs.challenge.is_empty() {
             return None;
         }
-        // A node that is in no ring has no level. Two of those could create a ring at the newest one.
+        // A node that is in no ring has no level. Two such nodes could create a ring at the newest level, so
+        // they do not count as upgrading.
         let levels = || self.identity.feature_level.iter().chain(&theirs.feature_level);
         let is_upgrading =
             levels().next().is_some() && levels().all(|level| !level.has(Capability::NoBuiltInToken));
@@ -92,6 +95,7 @@ impl Exchange {
         self.tokens_for(theirs).is_some_and(|tokens| tokens.verify(&transcript, &theirs.proofs))
     }
 
+    /// The bytes that a proof covers: the prover's side, both node ids and both challenges (invariant 1).
     fn transcript(&self, prover: Side, hello: &Hello, accepting: NodeId, theirs: &Identity) -> Vec<u8> {
         let mut transcript = match prover {
             Side::Connecting => b"kvnode peer connects\0".to_vec(),

@@ -1,4 +1,4 @@
-//! The sending half of the transport.
+//! The sending half of the transport: passes each message to the link for its address.
 
 use super::link::{self, Link};
 use super::{PeerInputHandler, Peers};
@@ -19,6 +19,7 @@ pub struct Transport {
     peers: Arc<Peers>,
     on_input: PeerInputHandler,
     links: FxHashMap<SocketAddr, Rc<Link>>,
+    /// The links that have got a message since the last flush.
     staged: Vec<Rc<Link>>,
     flushes: u32,
 }

@@ -29,12 +29,12 @@ impl UnsentLimit {
         self.0 / 4
     }
 
-    /// The limit after the socket has taken `written_bytes` at once, having been full for `waited`, if it
-    /// was.
+    /// The new limit after the socket has taken `written_bytes` at once. `waited` is how long it had been
+    /// full before that; `None` if it was not full.
     pub(super) fn adapted(self, written_bytes: usize, waited: Option<Duration>) -> UnsentLimit {
         let bytes = match waited {
             Some(waited) if waited > WAIT_TARGET * 16 => self.0 / 4,
-            // It had run dry.
+            // The socket took more than the limit, so it had run empty, and the link was idle.
             Some(_) if written_bytes > self.0 => self.0 * 3 / 2,
             Some(waited) if waited > WAIT_TARGET => self.0 * 3 / 4,
             None if written_bytes >= BURST_FACTOR * self.0 => self.0 * 2,

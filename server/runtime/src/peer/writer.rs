@@ -10,7 +10,8 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tracing::debug;
 
-/// Smaller writes may share their packets.
+/// A write of at least this size is sent so that the kernel appends no later write to its last segment, which
+/// would evade the limit on unsent bytes. Smaller writes may share their packets.
 const UNMERGED_BYTES_MIN: usize = 4 << 10;
 
 /// The sending side of a connection.

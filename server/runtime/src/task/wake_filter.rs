@@ -19,8 +19,8 @@ impl Wake for WakeFlag {
     }
 }
 
-/// Wraps `future` so that it is polled only after it has woken its task. Tokens and timers lock on every
-/// poll.
+/// Wraps `future` so that it is polled only after it has woken its task. That saves the lock which
+/// cancellation tokens and timers take on every poll.
 pub fn poll_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
     let mut future = Box::pin(future);
     let mut flag: Option<Arc<WakeFlag>> = None;

@@ -25,7 +25,7 @@ pub(super) enum Vanished {
 #[derive(Debug)]
 pub(super) struct Presence {
     directory: PathBuf,
-    /// When an entry of the directory had last changed, before the last complete check.
+    /// The directory's `ctime` in seconds and nanoseconds, read just before the last complete check.
     directory_changed: Option<(i64, i64)>,
     files: BTreeMap<PathBuf, Fingerprint>,
 }
@@ -63,6 +63,7 @@ impl Presence {
         Ok(())
     }
 
+    /// Returns the fingerprint to remember; `None` if the file is new and cannot be examined now.
     fn check_file(&self, path: &Path) -> Result<Option<Fingerprint>, Vanished> {
         use ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
         let known = self.files.get(path).copied();

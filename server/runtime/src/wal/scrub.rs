@@ -9,7 +9,7 @@ use telemetry::disk::DiskStats;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::error;
 
-/// A gigabyte of data has a WAL of up to three, which takes 24 minutes at this rate.
+/// The rate in the background. A gigabyte of data has a WAL of up to 3 GB, which takes 24 minutes to read.
 const BYTES_PER_SECOND: u64 = 2 << 20;
 /// The rate while an operator waits. It leaves half of a modest volume's throughput to the writer.
 const DEMANDED_BYTES_PER_SECOND: u64 = 64 << 20;

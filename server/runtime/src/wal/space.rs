@@ -34,8 +34,9 @@ impl WalSizes {
         configured.min(usize::try_from(4 * self.segment_bytes).unwrap_or(usize::MAX))
     }
 
-    /// The disk is full with less free space than this. A full one needs one more segment, so that the state
-    /// does not flap.
+    /// The disk is full with less free space than this. A disk that was full needs room for one more segment,
+    /// so that the state does not flap. `peak_bytes` is the largest size that the WAL's records can reach
+    /// with the present data.
     pub(super) fn reserve_bytes(self, used_bytes: u64, peak_bytes: u64, was_full: bool) -> u64 {
         let limit_bytes = peak_bytes.saturating_add(RESERVE_SEGMENTS * self.segment_bytes);
         // After many deletes the WAL is above that limit, and needs new segments in order to shrink.

@@ -55,14 +55,16 @@ fn error_of(collection: &Key, error: &BackupError) -> ApiError {
     }
 }
 
-/// Whether an entry belongs to a lock or to a session of Consul's API. It says who held a lock then, so it is
-/// not restored.
+/// Whether an entry belongs to a lock or to a session of Consul's API. Such an entry says who held a lock at
+/// the time of the backup, so it is not restored. `is_consul` says that the collection holds the keys of
+/// Consul's API.
 fn is_claim(entry: &BackupEntry, is_consul: bool) -> bool {
     if let BackupEntry::Item { item, .. } = entry {
         let is_data = matches!(Kind::split(&item.key), Some((_, Kind::Value | Kind::Meta)));
         return item.lease.lock_name(item.key.as_bytes()).is_some() || is_consul && !is_data;
     }
-    // A session may have no TTL. Without its lease, the keys that would end with it expire soon.
+    // The lease of a session is left out, because a session may have no TTL and would then never end. Without
+    // that lease, the keys that would end with the session expire soon.
     is_consul && matches!(entry, BackupEntry::Lease { lease, .. } if ttl_of(*lease).is_none())
 }
 
@@ -151,7 +153,8 @@ impl Api {
         self.administer(&collection, step).await
     }
 
-    /// Loads the source's entries in one block into the staged copy.
+    /// Loads those entries of one block into the staged copy that belong to the collection `r.source`. An
+    /// empty source means the collection that is being restored.
     pub async fn load_collection_block(
         &self,
         collection: Key,

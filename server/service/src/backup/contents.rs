@@ -37,8 +37,8 @@ fn joined_by_mistake() -> String {
 }
 
 impl Api {
-    /// Puts what the ring holds into the cause of its refusal. A caller who may restore has access to all
-    /// keys.
+    /// Puts what the ring holds into the cause of its refusal. It reads with the node's permissions, which
+    /// reveals nothing, because a caller who may restore has access to all keys.
     pub(super) async fn with_contents(&self, refusal: Diagnostic) -> Diagnostic {
         let node = self.on_behalf_of(Caller::default());
         let all = async { tokio::join!(node.some_plain_keys(), node.some_collections(), node.some_hosts()) };

@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use store::backup::BackupPosition;
 use telemetry::moment::Moment;
 
-/// The most cuts that a link takes while users or indexes keep changing.
+/// The most cuts that a chain link takes while users or indexes keep changing.
 const CUTS_MAX: usize = 3;
-/// The most requests for one cut. Between distant nodes, the pause after another cut outlasts a request.
+/// The most requests for one cut. Partitions pause after a cut before they allow the next, and between
+/// distant nodes that pause can outlast a request.
 const REQUESTS_MAX: usize = 6;
 
 /// Repeats a request for as long as it finds no cut, up to [`REQUESTS_MAX`] times.
@@ -34,8 +35,8 @@ where
     request().await
 }
 
-/// The times of expiry of a page that has just been read. Any delay since makes them later, and never
-/// earlier.
+/// Converts the remaining TTLs of a page that has just been read into Unix times of expiry. Any delay since
+/// the read makes them later, and never earlier.
 pub(super) fn expiry_times(mut left_ms: BTreeMap<BackupPosition, u64>) -> ExpiryTimes {
     let now_ms = Moment::now().unix_ms();
     left_ms.values_mut().for_each(|ms| *ms = ms.saturating_add(now_ms));
@@ -44,8 +45,9 @@ pub(super) fn expiry_times(mut left_ms: BTreeMap<BackupPosition, u64>) -> Expiry
 
 /// A backup that the core has begun. Dropping it releases its pins.
 pub(super) struct PinnedCut {
-    /// The caller may lose the permission to end the backup.
+    /// It has the node's own permissions, because the caller may lose the permission to end the backup.
     node: Api,
+    /// The core's id of the backup.
     pub(super) backup: u64,
     pub(super) entries_estimate: u64,
     /// Whether the last page was read, with which the core ends the backup by itself.

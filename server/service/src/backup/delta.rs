@@ -22,8 +22,8 @@ pub(super) enum Delta {
 type Page = (Vec<BackupChange>, ExpiryTimes, bool);
 
 impl Api {
-    /// Whether the ring may differ from the end of a chain, with which it was equal at `since`. It holds back
-    /// no write.
+    /// Whether the ring may differ from the end of a chain, with which it was equal at `since`. Unlike a cut,
+    /// this check delays no write.
     pub(super) async fn may_have_changed(
         &self,
         end: &ChainEnd,
@@ -58,7 +58,7 @@ impl Api {
         Ok(Delta::Changed { file, ring_entries })
     }
 
-    /// Only the last page can be empty.
+    /// The next page that has changes, or the last page, which may have none.
     async fn next_changes(&self, cut: &mut PinnedCut) -> Result<Page, ApiError> {
         loop {
             let reply = self.backup_step(BackupRequest::Next { backup: cut.backup }).await?;

@@ -44,6 +44,7 @@ impl Api {
         }
         let output = Ciphertext::default();
         let cipher = BackupKeys::parse(keys)?.encrypt(output.clone()).map_err(|e| failed(&e))?;
+        // The state is `None` once the cipher has been finished.
         let encrypted = stream::try_unfold(Some((chunks, cipher, output)), |state| async {
             let Some((mut chunks, mut cipher, output)) = state else { return Ok::<_, ApiError>(None) };
             let Some(chunk) = chunks.try_next().await? else {

@@ -43,7 +43,8 @@ impl PinnedCollection {
 
     /// The next keys in order, which may be none, and whether they are the last.
     pub async fn next_page(&self) -> Result<(Vec<CollectionItem>, bool), ApiError> {
-        // `Next` names no collection, so it would need access to all keys.
+        // `Next` names no collection, so it would need access to all keys. The node therefore sends it, after
+        // it has checked the caller's access to this collection.
         self.api.authorize_step(BackupRequest::BeginCollection { collection: self.collection.clone() })?;
         let node = self.api.on_behalf_of(Caller::default());
         let reply = node.backup_step(BackupRequest::Next { backup: self.backup }).await?;

@@ -1,5 +1,6 @@
-//! What backups have to do with the ring's own collection: its records in their header, and the time of the
-//! last one.
+//! The two uses that backups make of the ring's own collection. A backup's header carries its users, roles,
+//! index definitions and history rules, which a restore writes back. The collection also stores the time of
+//! the last backup.
 
 use crate::Api;
 use crate::ring_collection::{HISTORY_PREFIX, INDEX_PREFIX, RecordWrite, RingRecords};
@@ -28,7 +29,8 @@ use tokio::time::timeout;
 const LAST_BACKUP_KEY: &[u8] = b"backup/last";
 /// How long recording that time may delay a backup, and loading it may delay the first `status`.
 const LAST_BACKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a backup that does not need their partition waits for the current records.
+/// How long a partial backup, or that of one collection, waits for the current records before it uses this
+/// node's copy.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Decoded records take this many times their size, with their copies on the way to the log.
 const DECODED_FACTOR: usize = 4;
@@ -46,7 +48,7 @@ fn malformed(cause: &str) -> Diagnostic {
     Diagnostic::new(errors::REQUEST_MALFORMED, "the records are not valid; nothing was changed", cause, fix)
 }
 
-/// The records with a prefix.
+/// The records of a header's field whose keys have a prefix, and any error in decoding the field.
 fn saved(field: &Bytes, prefix: &[u8]) -> impl Iterator<Item = Result<SavedRecord, Diagnostic>> {
     let all = ring_records::decode(field.clone()).map(|record| record.map_err(|e| malformed(&e.to_string())));
     all.filter(move |record| record.as_ref().map_or(true, |record| record.key.starts_with(prefix)))
@@ -84,6 +86,7 @@ impl Api {
                 .into_iter()
                 .flat_map(|prefix| records.with_prefix(prefix));
             let has_users = records.with_prefix(ring_users::PREFIX.as_bytes()).next().is_some();
+            // From level 7 on, a user's prefixes cover only plain keys. The mark tells a restore so.
             let mark = (has_users && level.includes(Level::L7)).then_some((BACKUP_MARK, &[][..]));
             ring_records::encode(all.map(|(key, record)| (key.as_bytes(), record.bytes())).chain(mark))
         };
@@ -160,7 +163,8 @@ impl Api {
         Ok(())
     }
 
-    /// A record would make an empty ring count as one with data, which never gives way to another.
+    /// Whether the ring has or has had data. Until then backups write no record, because that would make an
+    /// empty ring count as one with data, which never gives way to another ring.
     pub(super) async fn has_held_data(&self, records: &RingRecords) -> Result<bool, ApiError> {
         Ok(records.has_data() || self.members().await?.iter().any(|member| member.keys > 0))
     }
@@ -175,7 +179,7 @@ impl Api {
         self.administration.backups.age_s(last_s).or(Some(auth::now_s().saturating_sub(last_s)))
     }
 
-    /// The Unix time of that backup, or 0.
+    /// The Unix time of the last backup that the ring or this node knows of, or 0 if there is none.
     pub(super) fn last_backup_s(&self) -> u64 {
         let stored = self.ring_collection.copy().and_then(|records| {
             core::str::from_utf8(records.get(LAST_BACKUP_KEY)?.bytes()).ok()?.parse::<u64>().ok()

@@ -2,6 +2,9 @@
 //! not backed up.
 //!
 //! The standby writes this record. The schedule reads it to learn whether the ring takes backups.
+//!
+//! A *point* here is the source's state at one chain link. A *tenure* is a period in which one ring serves
+//! the data (`destination::line`), and a ring's *successor* is the ring with the next tenure.
 
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingCollection, RingRecords};
@@ -46,14 +49,17 @@ impl Point {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum DemotionStep {
-    /// The partitions are being fenced.
+    /// The partitions are being fenced, after which they apply no client's write.
     Closing,
-    /// They are, because the ring has found its successor. It waits for an operator.
+    /// The partitions are fenced, because the ring has found its successor. It waits for an operator.
     Replaced,
+    /// The last backup is being taken.
     Saving,
+    /// The end of the tenure is being marked in the destination.
     Marking,
     /// The ring keeps its data until it finds a successor's backups to follow.
     Done,
+    /// An operator has undone the demotion, and the partitions are being opened again.
     Undoing,
 }
 
@@ -85,7 +91,7 @@ impl Demotion {
 pub(super) enum Promotion {
     #[default]
     NotAsked,
-    /// No further stage is committed. If the point turns out not to be whole, the standby goes on.
+    /// No further stage is committed. If a partition turns out to lack the point, the promotion is withdrawn.
     Stopping,
     /// Every partition has held the point, and some may be open.
     Opening,
@@ -134,7 +140,8 @@ impl StandbyRecord {
         Ok((StandbyRecord::stored(&records), records))
     }
 
-    /// Writes it together with other records, if it is still as in `read`. Returns whether it was.
+    /// Stores this record together with `writes`, if the stored record is still as in `read`. Returns whether
+    /// it was.
     pub(super) async fn replace(
         &self,
         api: &Api,
@@ -144,7 +151,7 @@ impl StandbyRecord {
         self.write(api, read, Vec::new(), writes).await
     }
 
-    /// The same, if the other records are still as in `read` too.
+    /// Like `replace`, but the records that `writes` change must also still be as in `read`.
     pub(super) async fn replace_all(
         &self,
         api: &Api,

@@ -2,7 +2,8 @@
 //! collection.
 //!
 //! This module takes the full backups, `deltas` the changes in between, and `proof` checks that they can be
-//! restored.
+//! restored. Full backups and deltas each have a turn (`claim`) and a record: `ScheduleRecord` and
+//! `ChainRecord`. An *attempt* here is one node's try at a full backup.
 //!
 //! Invariants:
 //! 1. Nothing is written, to the ring or the destination, until the ring has held client data.
@@ -81,7 +82,7 @@ pub async fn run(api: Api) {
     api.info.shutdown.run_until_cancelled(both).await;
 }
 
-/// Notes when each write of the two records arrives.
+/// Notes when each write of the `ScheduleRecord` or the `ChainRecord` arrives, to measure their ages.
 async fn follow(api: &Api) {
     let (mut copies, view) = (api.ring_collection.copies(), &api.administration.backups);
     loop {
@@ -137,8 +138,9 @@ impl Schedule<'_> {
         }
     }
 
-    /// Marks each tenure as soon as the ring is open. An old site waits for that mark, and a first backup may
-    /// take long.
+    /// Marks the beginning of each of the ring's tenures in the destination, as soon as the ring is open. The
+    /// ring that it has replaced closes when it finds that mark, so the mark does not wait for a first
+    /// backup.
     async fn mark_tenures(&self) {
         let (mut worker, mut marked) = (Worker::default(), None);
         let mut changes = self.api.ring_collection.subscribe(tenure::KEY);
@@ -146,7 +148,8 @@ impl Schedule<'_> {
             let (status, ring, records) = self.next_poll().await;
             let tenure = tenure::of(ring, &records);
             if tenure == Tenure::first(ring) || marked == Some(tenure) {
-                // A promotion by a node of release 0.9 does not write that record.
+                // The wait has a limit, because a promotion by a node of release 0.9 does not write the
+                // tenure's record.
                 _ = timeout(RECHECK_INTERVAL, changes.next()).await;
             } else if is_saving(&status, &records) {
                 match self.api.mark_tenure(&mut worker, tenure, None).await {
@@ -158,8 +161,8 @@ impl Schedule<'_> {
         }
     }
 
-    /// Finds a wrong key or a missing mount before it is this node's turn, and also in an empty ring. It only
-    /// reads.
+    /// Checks that this node can use the destination. That finds wrong credentials or a missing mount before
+    /// it is this node's turn, and also in an empty ring. It only reads.
     async fn check_periodically(&self) {
         let (mut worker, mut next, mut checked_location) = (Worker::default(), Instant::now(), None);
         loop {
@@ -177,6 +180,7 @@ impl Schedule<'_> {
         }
     }
 
+    /// Claims and makes an attempt whenever a full backup is due, or a caller has asked this node for one.
     async fn save_periodically(&self) {
         let (mut worker, view) = (Worker::default(), &self.api.administration.backups);
         let mut vacancy = Vacancy::default();
@@ -198,13 +202,15 @@ impl Schedule<'_> {
             };
             let is_due =
                 seen.record_age() >= seen.record.wait(&node, self.settings, interval, view.has_problem());
+            // A base can become due without a write of the record, so a node with a problem also defers from
+            // the moment at which it sees that (`Vacancy`).
             let defers = kind != FullBackup::Ordinary && view.has_problem();
             let is_due = vacancy.may_claim(is_due, defers, Instant::now());
             if !is_due && (!is_requested || seen.record.is_running) {
                 continue;
             }
-            // After a restart, the status does not show an unfinished restore at once. A listing fails until
-            // its end.
+            // After a restart, the status does not show an unfinished restore at once. Listing keys fails
+            // until the restore has ended.
             let is_in_doubt = seen.record.success.is_none() && status.availability.closure.is_none();
             if is_in_doubt && self.api.first_keys(1).await.is_err() {
                 continue;

@@ -1,8 +1,10 @@
-//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it.
-//! `chain.json` and `chain-damaged.json` pin its form.
+//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it. The
+//! golden files `chain.json` and `chain-damaged.json` fix its form.
 //!
-//! The holder of the turn rewrites this record after every delta or probe. That keeps its claim, and tells
-//! all nodes how much is saved.
+//! The *holder* is the node that has the turn for deltas. It rewrites this record after every delta, and
+//! after every check that found no change. A chain is *broken* if it cannot be continued, and *damaged* if it
+//! cannot even be restored up to its end. Each write keeps the holder's claim, and tells all nodes how much
+//! is saved.
 //!
 //! Invariants:
 //! 1. A chain is continued only from a link that the ring has recorded. A copy of the ring may have written
@@ -26,8 +28,8 @@ pub(super) const FAILURES_PER_TURN: u32 = 3;
 /// How much later than expected a write of the record may arrive, before another node takes over.
 const CLAIM_SLACK: Duration = Duration::from_secs(4);
 
-/// Damage is reported for so many intervals, even if a new chain has replaced it. That chain has been checked
-/// twice by then.
+/// Damage is reported for so many intervals between deltas, even if a new chain has replaced the damaged one.
+/// The new chain has been checked twice by then.
 const INTERVALS_PER_DAMAGE: u32 = 60;
 
 /// A chain that cannot be restored up to its end.
@@ -45,10 +47,12 @@ pub(super) struct Damage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum BaseNeed {
+    /// After `BASE_INTERVAL_MAX`.
     #[default]
     Daily,
     /// When `--backup-every` has passed.
     Due,
+    /// At once, because the chain will soon take no more deltas.
     Urgent,
 }
 
@@ -59,7 +63,9 @@ pub(super) struct ChainRecord {
     pub(super) term: u64,
     /// The peer address of the node that has or had the turn.
     pub(super) node: String,
+    /// Whether that node still has the turn, as far as it has said.
     pub(super) is_held: bool,
+    /// The destination of the node that has or had the turn.
     location: String,
     /// The [`ChainLinkId`] of the last published link.
     link: String,
@@ -70,17 +76,17 @@ pub(super) struct ChainRecord {
     breaks: u32,
     /// The Unix time up to which all writes are saved, by the holder's clock. 0 if there is none.
     pub(super) saved_time_ms: u64,
-    /// How long before the write of this record that was.
+    /// The time from `saved_time_ms` to the write of this record.
     pub(super) lag_ms: u64,
     /// The deltas that have failed since the last success, and the last error.
     pub(super) failures: u32,
     pub(super) error: String,
-    /// The warning about two copies of the ring in one destination.
+    /// The warning about two copies of the ring in one destination; empty if there is no fork.
     pub(super) fork: String,
     /// The last damage, while it is recent or no new chain has begun.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) damage: Option<Damage>,
-    /// Why the holder cannot check that a restore would find the chain.
+    /// Why the holder cannot check that a restore would find the chain; empty if it can.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) doubt: String,
     /// The revision of the last [request of a stopping node](super::stop) whose earlier writes are saved.

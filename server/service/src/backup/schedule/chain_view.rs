@@ -1,7 +1,8 @@
 //! What a node knows about the continuous backup, from the writes of its record.
 //!
-//! The record says how old the saved state was when it was written, so a node that sees the write arrive
-//! needs no clock of another.
+//! The record says how old the saved state was when it was written, so a node that sees the write arrive need
+//! not rely on the writer's clock. Only for the first record that it sees, and after a long silence, does it
+//! compare the clocks.
 
 use super::chain_record::ChainRecord;
 use super::claim::Claim;
@@ -18,7 +19,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 struct Seen {
     record: ChainRecord,
     revision: u64,
+    /// When this node saw the write arrive.
     written_at: Moment,
+    /// The moment up to which all writes are saved; `None` if the chain has saved nothing.
     saved_at: Option<Moment>,
 }
 

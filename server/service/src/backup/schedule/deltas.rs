@@ -1,4 +1,6 @@
-//! Takes the deltas of a continuous backup. One node holds the turn, and keeps it until it stops or fails.
+//! Takes the deltas of a continuous backup. One node, the *holder*, has the turn, and keeps it until it stops
+//! or fails. In each interval it checks whether the ring has changed, and if so appends a delta to the chain.
+//! To *open* the chain is to connect to the destination and check the chain's end there.
 //!
 //! This turn is separate from that of the full backups, so deltas go on while a base is written, at this node
 //! or at another.
@@ -36,8 +38,8 @@ const STUCK_AFTER: Duration = Duration::from_mins(1);
 /// After so many intervals, the holder looks for missing links and for a copy of the ring, and reads its
 /// credentials again.
 const INTERVALS_PER_OPENING: u32 = 90;
-/// The same while the node's check of the destination fails. Deltas would go on into a directory that has
-/// lost its mount.
+/// The same while the node's check of the destination fails. Deltas would otherwise go on into a directory
+/// that has lost its mount.
 const INTERVALS_PER_DOUBTFUL_OPENING: u32 = 3;
 
 /// Why a delta was not saved.
@@ -46,7 +48,9 @@ enum Unsaved {
     NoChain,
     /// This node is about to exit, and leaves the turn to the others.
     Stopping,
+    /// The chain cannot be continued from this link, so the ring needs a new base.
     Broken(ChainLinkId, Discontinued),
+    /// A later attempt may succeed.
     Failed(Diagnostic),
 }
 
@@ -104,6 +108,7 @@ impl Holder<'_> {
             info!(term = record.term, "this node saves the ring's changes");
         }
         loop {
+            // A stopping node's request is read before the cut, so the delta has every write from before it.
             let (began, request, claim) = (Instant::now(), stop::last_request(api), record.clone());
             let result = tokio::select! {
                 biased;
@@ -169,7 +174,8 @@ impl Holder<'_> {
         let chain = match self.chain.take() {
             Some(chain) if chain.tip.id == link && chain.opened_at.elapsed() < open_for => chain,
             before => {
-                // The deltas after the link may then be this ring's own, so they must not count as a fork.
+                // A salvage may have set the ring's record of the chain back. Later deltas in the destination
+                // may then be this ring's own, so the chain ends here without reporting them as a fork.
                 if schedule.is_from_before_salvage(api.recovery_id().await?) {
                     let why = diagnostic(backup_error(&BackupError::PositionInvalid));
                     return Err(Unsaved::Broken(link, Discontinued::Ended(why)));

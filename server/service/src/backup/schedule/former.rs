@@ -23,7 +23,7 @@ use tracing::{info, warn};
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const OPEN_ATTEMPTS_MAX: u32 = 30;
-/// The errors of a ring that is still forming.
+/// The transient errors of a ring that is still forming.
 const PASSING: [&errors::Code; 5] = [
     errors::NO_QUORUM,
     errors::OUTCOME_UNKNOWN,

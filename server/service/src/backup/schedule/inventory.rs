@@ -1,6 +1,6 @@
 //! The backups and restorable times in the destination, for the dashboard.
 //!
-//! Invariant: all pages that are open at a node share one listing.
+//! Invariant: all dashboard pages that are open at a node share one listing.
 
 use super::worker::Worker;
 use crate::Api;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 /// The most full backups, and the most chains.
 const ROWS_MAX: usize = 200;
-/// A listing is reused for this long, and for this many times as long as it took.
+/// A listing is reused for `FRESH_FACTOR` times as long as it took, and at least for this long.
 const FRESH_FOR_MIN: Duration = Duration::from_secs(10);
 const FRESH_FACTOR: u32 = 20;
 const STUCK_AFTER: Duration = Duration::from_mins(1);

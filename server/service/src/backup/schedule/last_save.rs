@@ -57,6 +57,8 @@ impl Api {
             let path = answer.await.map_err(|_| superseded())??.file;
             return Ok(path.rsplit('/').next().unwrap_or_default().to_owned());
         }
+        // This is the request that a stopping node makes too (`stop`). The node that takes the deltas answers
+        // it.
         let request = RecordWrite { key: Key::new(REQUEST_KEY), bytes: Some(Vec::new()) };
         let own = self.ring_collection.write(&self.collections, vec![request]).await.map_err(diagnostic)?;
         let mut changes = self.ring_collection.subscribe(b"backup/");

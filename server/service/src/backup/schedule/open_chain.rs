@@ -1,4 +1,5 @@
-//! The end of a chain in the destination. These calls block.
+//! Opens a chain of backups in the destination, and appends deltas to it, for the node that has the turn
+//! (`deltas`). These calls block, so they run on a worker's thread.
 
 use super::chain_record::{BaseNeed, ChainRecord};
 use super::worker::ChunkReader;
@@ -19,15 +20,18 @@ use runtime::budget::Class;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// How long the delta for a stopping node waits for its sign of life.
+/// How long a delta that a stopping node has requested waits until its sign of life is written
+/// (`sign_of_life`).
 const LAST_SIGN_WAIT: Duration = Duration::from_secs(1);
 
 /// A chain that the holder can extend. It keeps its connection from one delta to the next.
 pub(super) struct OpenChain {
     storage: Box<dyn Storage + Send>,
+    /// The chain's last link.
     pub(super) tip: Tip,
     /// The latest position at which the ring is known to have had the tip's content.
     pub(super) unchanged_at: CutPosition,
+    /// The warning, if a copy of the ring saves to the same destination.
     pub(super) fork: Option<Diagnostic>,
     pub(super) opened_at: Instant,
 }
@@ -46,8 +50,9 @@ impl OpenChain {
 
 /// Why a chain cannot be continued.
 pub(super) enum Discontinued {
-    /// Its points can still be restored.
+    /// It can take no more deltas, but all its links can still be restored.
     Ended(Diagnostic),
+    /// It cannot be restored up to its end.
     Damaged(Diagnostic),
 }
 

@@ -1,9 +1,10 @@
 //! Checks, at the node that saves the deltas, that the chain can still be restored.
 //!
-//! The checks have their own threads, so a slow one delays neither a delta nor the other check. They leave
-//! their results for the holder of the turn, which alone writes the chain's record.
+//! One check lists the destination to find missing links, and the other reads the chain again to find damage.
+//! They have their own threads, so a slow one delays neither a delta nor the other check. They leave their
+//! results for the holder of the turn, which alone writes the chain's record.
 //!
-//! Invariant: a result counts only for the term and the chain that were checked.
+//! Invariant: a result counts only for the chain that was checked, and for the term, which numbers the turns.
 
 use super::Schedule;
 use super::record::sentence;
@@ -20,7 +21,7 @@ use runtime::budget::Class;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-/// The checks have a period of so many intervals, which is five minutes by default.
+/// The checks have a period of so many intervals between deltas, which is five minutes by default.
 const INTERVALS_PER_PERIOD: u32 = 30;
 /// A listing that has failed is repeated sooner.
 const INTERVALS_PER_RETRY: u32 = 6;
@@ -73,7 +74,7 @@ impl Proof {
         state.damage.clone().filter(|_| is_checked)
     }
 
-    /// Why it is not known whether a restore would find the chain. It is usually empty.
+    /// Why it is not known whether a restore would find the chain; empty if the listings succeed.
     pub(super) fn doubt(&self) -> String {
         self.0.lock().doubt.clone()
     }
@@ -95,6 +96,7 @@ impl Proof {
     }
 }
 
+/// Returns the fault that it finds in the chain of a link, if any.
 type Check = fn(&ChainJob<'_>, ChainLinkId) -> Result<Option<Diagnostic>, Diagnostic>;
 
 impl Schedule<'_> {
@@ -117,8 +119,8 @@ impl Schedule<'_> {
         }
     }
 
-    /// A chain whose turn would come after more than a day is replaced, or read again by the daily attempt,
-    /// before that.
+    /// Reads the chain again, the less often the larger it is. The wait needs no upper limit: within a day,
+    /// the schedule replaces the chain or reads its base again.
     async fn reread_periodically(&self) {
         let (mut worker, proof) = (Worker::default(), &self.api.administration.backups.proof);
         let mut periods = 0_u64;

@@ -1,6 +1,7 @@
-//! The state of the schedule, as the ring stores it.
+//! The state of the schedule of full backups, as the ring stores it. An *attempt* here is one node's try at a
+//! full backup, which it begins by claiming this record (`claim`).
 //!
-//! `record.json`, `record-keys.json` and `record-base.json` pin its form.
+//! The golden files `record.json`, `record-keys.json` and `record-base.json` fix its form.
 
 use super::claim::{Claim, deference};
 use config::backup::{BackupSettings, Location};
@@ -28,6 +29,7 @@ pub(in crate::backup) fn sentence(error: &Diagnostic) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ScheduleRecord {
+    /// The number of the latest attempt, which is part of its file's name. 0 before the first.
     pub(super) sequence: u64,
     /// The peer address of the node that makes or made the attempt.
     pub(super) node: String,
@@ -55,6 +57,7 @@ pub(super) struct LastSuccess {
     name: String,
     pub(super) bytes: u64,
     digest: String,
+    /// Whether the ring had not changed, so that the attempt kept the previous file.
     is_unchanged: bool,
     /// Why old files could not be deleted.
     untidy: Option<String>,
@@ -90,8 +93,8 @@ impl LastSuccess {
         BackupName::parse(&self.name).map(|name| name.sequence)
     }
 
-    /// How long before its end the backup had all writes. A base that was only read again says nothing about
-    /// that.
+    /// How old the backup's state was at most when the attempt ended. `None` for a base that was only read
+    /// again, which says nothing about that.
     pub(super) fn lag(&self) -> Option<Duration> {
         (self.base.is_empty() || !self.is_unchanged).then(|| Duration::from_millis(self.duration_ms))
     }
@@ -113,10 +116,12 @@ impl ScheduleRecord {
         let (pause, is_preferred) = match &self.success {
             _ if self.sequence == 0 || self.is_paused => (Duration::ZERO, true),
             _ if self.is_running => (if was_last { Duration::ZERO } else { CLAIM_TTL }, true),
-            // A node that was given another destination uses it soon.
+            // If the last node now has another destination, it takes the next arm, and so uses that soon.
             Some(last)
                 if self.failures == 0 && (!was_last || last.location == settings.location.to_string()) =>
             {
+                // The interval counts from the start of the last backup, but a slow one is followed by a
+                // rest.
                 (interval.saturating_sub(Duration::from_millis(last.duration_ms)).max(interval / 2), was_last)
             }
             Some(_) | None => {
@@ -152,7 +157,7 @@ impl ScheduleRecord {
     }
 
     /// Whether a salvage may have set the records of the backups back, given the present recovery id of their
-    /// partition.
+    /// partition. A record without an id is from before the first success, or from release 0.9.
     pub(super) fn is_from_before_salvage(&self, recovery_id: u64) -> bool {
         self.recovery_id.map_or(self.success.is_none() && recovery_id > 0, |known| known != recovery_id)
     }

@@ -1,7 +1,7 @@
 //! What a node knows about the scheduled backups, and the findings and metrics that follow from it.
 //!
-//! A node measures the age of a write that it has seen arrive. Only after its start does it rely on the
-//! writer's clock.
+//! A node measures the age of a write that it has seen arrive. Only for the record that it finds at its start
+//! does it rely on the writer's clock.
 
 use super::UNSAVED_MAX;
 use super::chain_record::{BASE_INTERVAL_MAX, FAILURES_PER_TURN};
@@ -77,8 +77,9 @@ pub(crate) struct ScheduleView {
     pub(super) chain: ChainView,
     pub(super) proof: Proof,
     pub(super) signs: Signs,
-    /// Whether it is this node's turn to save deltas, and whether the node is about to stop.
+    /// Whether it is this node's turn to save deltas.
     pub(super) is_holding: watch::Sender<bool>,
+    /// Cancelled when the node is about to stop, and must give up that turn.
     pub(super) stopping: CancellationToken,
     pub(super) inventory: InventoryCache,
 }
@@ -207,9 +208,11 @@ impl Api {
                 None => view.observed.lock().clone(),
             };
         let chain = Some(view.chain.record()).filter(|chain| settings.is_continuous && chain.term > 0);
+        // With deltas, a full backup may be due only once a day.
         let interval =
             if chain.is_some() { settings.interval.max(BASE_INTERVAL_MAX) } else { settings.interval };
         let mut of_ring = observed.map(|observed| observed.findings(interval)).unwrap_or_default();
+        // A failed full backup may already report the same fork.
         let fork = chain.map(|chain| chain.fork).unwrap_or_default();
         if !fork.is_empty() && !of_ring.iter().any(|text| text.ends_with(&fork)) {
             of_ring.push(fork);
@@ -237,6 +240,7 @@ impl Api {
     pub(crate) fn backup_findings(&self, status: &NodeStatus) -> Vec<Finding> {
         let (own, others) = (self.own_backup_findings(), self.administration.member_reports.backups());
         let has_destination = self.info.settings.backup.is_some();
+        // A node without a destination has no findings about the ring, so it shows those of another member.
         let relayed = others
             .iter()
             .map(|(_, other)| &other.of_ring)

@@ -51,6 +51,7 @@ impl Requests {
         Requests(Mutex::new(core::mem::take(&mut *self.0.lock())))
     }
 
+    /// The strongest occasion among the requests, or that of the schedule if there are none.
     pub(super) fn occasion(&self) -> Occasion {
         self.0.lock().iter().map(|(occasion, _)| *occasion).max().unwrap_or_default()
     }
@@ -98,7 +99,8 @@ impl Api {
         Ok(())
     }
 
-    /// Returns `None` if the backup is not done after a while, and can still succeed.
+    /// Waits for up to `PROGRESS_INTERVAL`. Returns `None` if the backup is not done by then, and fails if
+    /// the ring's own collection, without which it cannot succeed, does not answer.
     async fn await_save(
         &self,
         answer: &mut oneshot::Receiver<Outcome>,
