@@ -169,10 +169,11 @@ impl Api {
         if let Reply::Status(s) = reply { Ok(*s) } else { Err(unexpected(&reply)) }
     }
 
-    /// Hands over all data and leaves the ring. Returns whether the handover was complete. The last node of a
-    /// ring refuses, since its process would keep running without the data. A signal ends the process, and is
-    /// not refused. Unless `is_forced`, a durable node also refuses to leave its data to memory-only nodes,
-    /// and no node starts a handover for which the others lack the memory. One that they refuse fails.
+    /// Hands over all data and leaves the ring. Returns whether the handover was complete.
+    ///
+    /// The last node of a ring refuses, since its process would keep running without the data. Unless
+    /// `is_forced`, a durable node also refuses to leave its data to memory-only nodes, and no node starts a
+    /// handover for which the others lack the memory. The call fails if the others refuse the replicas.
     pub async fn leave_ring(&self, is_forced: bool) -> Result<bool, ApiError> {
         let own = self.node_status().await?;
         if own.phase == Phase::Member {
@@ -259,8 +260,8 @@ impl Api {
         }
     }
 
-    /// The API with which to look up where keys are. Routing and listing keys need that, so permission to
-    /// read any key is enough.
+    /// The API with which to look up where keys are. Routing and listing keys need that, so a caller who may
+    /// read any key gets the node's permissions for it.
     pub(crate) fn for_placement(&self) -> Api {
         if self.handle.caller().may_read_some_keys() {
             self.on_behalf_of(Caller::default())

@@ -138,6 +138,8 @@ impl From<StoreError> for CollectionError {
 pub struct Collections {
     handle: NodeHandle,
     hubs: Arc<WatchHubs>,
+    /// A range without a limit is refused above this size, and one with a limit is cut off at
+    /// `page_bytes_max`.
     unlimited_bytes_max: usize,
     page_bytes_max: usize,
     /// If set, ranges and the list of leases are stale reads.
@@ -222,7 +224,9 @@ impl Collections {
         collection: &Key,
         mut edit: CollectionEdit,
     ) -> Result<EditResult, CollectionError> {
-        // A refusal has to name the client's own operation, so a forbidden edit stays as it is.
+        // The audit log needs the revision before an update, so a read is added to the edit, and removed from
+        // its result. A forbidden edit stays as it is, because its refusal has to name the client's own
+        // operation.
         let may_update = |update: &&Update| {
             self.handle.caller().may(Permission::WriteIn(collection, Scope::Key(&update.key)))
         };
@@ -305,6 +309,7 @@ impl Collections {
 
     /// The collection's current revision.
     pub async fn revision(&self, collection: &Key) -> Result<u64, CollectionError> {
+        // Every reply has the revision, so this counts one arbitrary key, which is the cheapest read.
         let range =
             RangeQuery { projection: Projection::Count, ..RangeQuery::of(KeyRange::one(Key::new(b"\0"))) };
         Ok(self.query(collection, Query::Page(range, PAGE_BUDGET)).await?.revision)

@@ -1,7 +1,8 @@
-//! Commits with a point, the points themselves, and the tickets of single calls.
+//! The calls by which a client has a write applied at most once: it reads a point, and sends it with its
+//! commit. Any other call can carry a ticket instead, which is recorded before the call runs.
 //!
-//! Invariant: both halves of a commit are authorized as its caller before anything is read or submitted as
-//! the node.
+//! Invariant: a commit's plain keys and its part in a collection are both authorized as its caller before
+//! anything is read or submitted as the node.
 
 use crate::Api;
 use crate::collections::CollectionError;
@@ -77,7 +78,8 @@ impl Api {
             && let TxOutcome::Denied(Denial::Collection(denial)) = &mut done.outcome
             && *denial == CollectionDenial::Refused(StoreError::LeaseExists)
         {
-            // The random ID of a new lease was in use. The next attempt gets another one.
+            // The random ID of a new lease was in use. Reported as a conflict, that makes the client run the
+            // transaction again, which draws another ID.
             *denial = CollectionDenial::Changed(Vec::new());
         }
         Ok(reply)

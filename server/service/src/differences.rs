@@ -30,6 +30,7 @@ impl Api {
     ) -> Result<v1::KeepReplicaResponse, ApiError> {
         // The choice needs no permission to read, and a refusal shows only the members.
         let (caller, permission) = (self.handle.caller(), Permission::Administer("verify"));
+        // This logs only a refusal. A permitted call is logged when the request below is authorized.
         if !caller.may(permission) {
             caller.authorize(permission)?;
         }

@@ -1,4 +1,4 @@
-//! A client's filter at its gateway.
+//! Compiles a client's filter at its gateway, and applies it to values and to the events of watches.
 
 use crate::Api;
 use auth::{Permission, Scope};
@@ -31,6 +31,7 @@ pub struct DocumentFilter(Arc<Compiled>);
 struct Compiled {
     source: Arc<FilterSource>,
     filter: Filter,
+    /// Whether it is for Consul's collection, where keys with a NUL byte are the node's own records.
     skips_consul_records: bool,
     _memory: Grant,
 }
@@ -133,7 +134,7 @@ impl DocumentFilter {
     }
 
     /// The events of a revision for a watcher that sees only the matches. The events must have their previous
-    /// values. That of a key that stops matching becomes a deletion.
+    /// values. The event of a key that stops matching becomes a deletion.
     pub async fn select(
         &self,
         account: &Account,

@@ -1,4 +1,5 @@
-//! The verbs that both key spaces share: filters and watches, with the history and the undo of a collection.
+//! The calls that plain keys and collections share, such as filters and watches, and those on their
+//! histories.
 //!
 //! Source: `docs/design/documents.md`.
 

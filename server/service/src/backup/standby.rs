@@ -1,8 +1,9 @@
 //! A standby: a closed ring that follows the backups of another one, until it is promoted. A demotion makes
 //! it one again.
 //!
-//! One node has the turn to follow. It stages each link in the partitions, commits it with one record of the
-//! ring's own collection, and has the partitions apply it.
+//! A *point* here is the source's state at one chain link. One node, the *follower*, has the turn to load new
+//! points. It stages each link in the partitions, commits it with one record of the ring's own collection
+//! (`StandbyRecord`), and has the partitions apply it.
 //!
 //! Invariants:
 //! 1. Only that record decides which point the standby holds. The turn merely keeps two nodes from doing the
@@ -64,7 +65,7 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
 const STEP_ATTEMPTS_MAX: u32 = 4;
 /// A node that has just joined a standby takes it for open at first, so it warns only after so many polls.
 const OPEN_POLLS_BEFORE_WARNING: u64 = 8;
-/// The errors of a ring that is electing leaders, or is overloaded.
+/// The transient errors of a ring that is electing leaders, or is overloaded.
 const PASSING: [&Code; 4] =
     [errors::NO_QUORUM, errors::OUTCOME_UNKNOWN, errors::NODE_BUSY, errors::NODE_NOT_READY];
 
@@ -136,10 +137,12 @@ struct StandbyNode<'a> {
     api: &'a Api,
     settings: &'a StandbySettings,
     worker: Worker,
+    /// A second thread, for `verify_skipped`.
     verifier: Worker,
 }
 
 impl StandbyNode<'_> {
+    /// Polls the ring's role, and does this node's share of what that calls for. It never returns.
     async fn take_part(mut self) {
         let (mut turn_seen, mut record_seen) = (Unchanged::new(), Unchanged::new());
         let (mut open_polls, mut was_promoted) = (0_u64, false);
@@ -163,6 +166,7 @@ impl StandbyNode<'_> {
             let Ok(status) = self.api.node_status().await else { continue };
             let (Phase::Member, Some(ring)) = (status.phase, status.ring) else { continue };
             let result = match record.as_ref().map(|record| record.promotion) {
+                // After the check above, this is a ring whose demotion is done.
                 Some(Promotion::Done) => self.follow_successor(ring, &records).await,
                 Some(Promotion::Stopping | Promotion::Opening) => {
                     if record_seen.age(&records, StandbyRecord::KEY) < PROMOTION_TAKEOVER_AFTER {
@@ -170,6 +174,7 @@ impl StandbyNode<'_> {
                     }
                     self.api.complete_promotion(None).await.map(drop)
                 }
+                // Without a record, the ring is an ordinary open one, or is new and still closed.
                 None if !status.availability.awaits_restore => {
                     if self.api.has_joined_by_mistake(&status, &records) {
                         open_polls += 1;
@@ -198,6 +203,7 @@ impl StandbyNode<'_> {
         let look = move |_: &Supervision| {
             let source = Source::open(&api, &settings)?;
             let newest = match source.list(&Choice::of(&settings, own.map(|own| own.ring))) {
+                // No ring there is marked as related to the demoted one, and release 0.9 marks no promotion.
                 Err(error) if error.code == errors::BACKUP_NOT_FOUND && own.is_some() => {
                     source.list(&Choice::of(&settings, None))?
                 }
@@ -318,7 +324,7 @@ async fn verify_skipped(api: &Api, settings: &StandbySettings, worker: &mut Work
 }
 
 impl Api {
-    /// Repeats the request through a change of leaders, which is safe for all of them.
+    /// Repeats the request through a change of leaders. Every `StandbyRequest` is safe to repeat.
     async fn ask_standby(&self, request: StandbyRequest) -> Result<StandbyReply, Diagnostic> {
         let mut attempts = 0;
         loop {
@@ -335,7 +341,8 @@ impl Api {
         }
     }
 
-    /// It changes whenever a salvage may have set the ring's own collection back.
+    /// The recovery ID of the partition with the ring's own collection. It changes whenever a salvage may
+    /// have set that collection back.
     pub(in crate::backup) async fn recovery_id(&self) -> Result<u64, Diagnostic> {
         let reply = self.ask_standby(StandbyRequest::RecoveryId).await?;
         if let StandbyReply::RecoveryId(id) = reply { Ok(id) } else { Err(unexpected_reply(reply)) }

@@ -45,7 +45,7 @@ impl Api {
         // In a task, so that a backup is ended even if its client leaves while it begins.
         task::spawn(async move {
             let end = produced.await.map(|()| None);
-            // If this fails, the client is gone or gets the error of a closed channel.
+            // If this fails, the client is gone, or the closed channel tells it that the backup is lost.
             let _ = items.send_timeout(end, STALL_MAX).await;
         });
         let chunks = stream::try_unfold(receiver, |mut receiver| async {

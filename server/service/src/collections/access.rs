@@ -72,7 +72,7 @@ impl Collections {
     /// The collections that the caller may read as a whole.
     pub async fn summaries(&self) -> Result<CollectionListing, CollectionError> {
         let caller = self.handle.caller();
-        // Its list would always be empty, as if there were no collections.
+        // Such a caller is refused, because its list would always be empty, as if there were no collections.
         if !caller.may_read_whole_collections() {
             let fix = "name a collection that you may read with --collection NAME".to_owned();
             caller
@@ -104,6 +104,8 @@ impl Collections {
         let leases = self.handle.caller().authorize_edit(collection, &edit).map_err(refused)?;
         self.admit(collection, &edit).await?;
         let request = Request::Edit { collection: collection.clone(), edit };
+        // `leases` are those whose keys decide the permission. The handle cannot judge them, so after the
+        // check the edit is submitted as the node.
         if leases.is_empty() {
             return Ok(self.handle.request(request).await?);
         }

@@ -1,8 +1,8 @@
 //! A watcher's position in a collection's history. Every protocol's watch is built on it.
 //!
-//! A cursor is either *live*, and the hub delivers new revisions to its listener, or *behind*, and its owner
-//! reads them with `Collections::history`. It starts behind, goes live when it has caught up with the hub,
-//! and falls behind again when its listener has no space for a revision.
+//! A cursor is either *live*, and the node's shared subscription (`hub`) delivers new revisions to its
+//! listener, or *behind*, and its owner reads them with `Collections::history`. It starts behind, goes live
+//! when it has caught up with the hub, and falls behind again when its listener has no space for a revision.
 //!
 //! Invariants:
 //! 1. The position never moves back.

@@ -211,7 +211,8 @@ impl WatchHub {
         state.last_response = Instant::now();
     }
 
-    /// Revisions that the hub needs were compacted, so every listener has to catch up on its own.
+    /// Revisions that the hub needs were compacted, so every listener has to catch up on its own. `first` is
+    /// the oldest revision that is left.
     fn on_compacted(&self, first: u64) {
         let state = &mut *self.state.lock();
         for subscription in core::mem::take(&mut state.subscriptions).into_values() {

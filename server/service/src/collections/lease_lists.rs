@@ -105,7 +105,7 @@ impl Collections {
         Ok(Some(LeaseSummary { id, key_count: total, view: LeaseView { keys, ..view } }))
     }
 
-    /// Lists the keys of a lease, or else all leases.
+    /// Lists the keys of `lease`, or all leases if that is `None`.
     pub(super) async fn list_leases(
         &self,
         collection: &Key,

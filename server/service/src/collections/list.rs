@@ -1,4 +1,7 @@
 //! Paged key listing for callers that do not need the total count.
+//!
+//! A query's revision of 0 means the current one, and such a listing starts over if its revision is compacted
+//! meanwhile. A limit of 0 means none. Listings of several pages wait for the budget's slots (`slots`).
 
 use super::range::{LARGE_BYTES, count_fitting, wire_bytes};
 use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX, page_of};
@@ -86,7 +89,8 @@ impl Collections {
             let Some(from) = page.next else { return Ok(listed) };
             scan = scan.or_else(|| self.try_enter(Work::Scan));
             if scan.is_none() {
-                // Any number of listings may wait, so they keep no page, and read the first one again.
+                // Any number of listings may wait for a slot, so this one drops its first page, and reads it
+                // again.
                 (listed, bytes, next.revision) = (KeyListing::default(), 0, first_revision);
                 scan = Some(self.enter(Work::Scan, collection).await?);
                 continue;

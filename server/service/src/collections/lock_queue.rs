@@ -90,6 +90,7 @@ impl WaitQueue<'_> {
 
     /// Adds a lease. A lease has one entry per queue, so an existing entry keeps its place.
     pub async fn enqueue(&self, lease: LeaseId, value: &Value) -> Result<QueueEntry, CollectionError> {
+        // A create revision of 0 makes the put conditional on the key being absent.
         let mut entry = QueueEntry { key: self.key(lease), lease, create_revision: 0 };
         let mut txn = entry.put(value.clone());
         txn.failure = vec![Op::Range(RangeQuery::of(KeyRange::one(entry.key.clone())))];
@@ -159,7 +160,7 @@ impl WaitQueue<'_> {
         }
     }
 
-    /// The owner at `revision`, and the current revision.
+    /// The owner at `revision`, or now if that is 0, and the current revision.
     pub async fn owner(&self, revision: u64) -> Result<(Option<CollectionItem>, u64), CollectionError> {
         let order = RangeOrder { by: OrderBy::CreateRevision, is_descending: false };
         let range = RangeQuery { limit: 1, order, revision, ..RangeQuery::of(self.span()) };

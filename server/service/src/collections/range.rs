@@ -5,6 +5,8 @@
 //! 2. A range with a limit is never refused for its size. It returns a prefix of the full result, at least
 //!    one key long, with `has_more` set and the full count.
 //! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
+//!
+//! In a query, a limit of 0 means none, and a revision of 0 means the current one.
 
 use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page, page_of};
 use runtime::budget::{Class, Work};
@@ -104,7 +106,7 @@ impl Collections {
         } else if let Some(slot) = self.try_enter(Work::Scan) {
             Some(slot)
         } else {
-            // Any number of ranges may wait, so they keep no page.
+            // Any number of ranges may wait for a slot, so this one drops its first page, and reads it again.
             drop(all);
             let slot = self.enter(Work::Scan, collection).await?;
             all = self.page(collection, range).await?;

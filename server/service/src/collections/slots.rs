@@ -1,7 +1,8 @@
-//! How the reads of collections wait for the budget's slots.
+//! How the reads of collections wait for the budget's slots, which limit how many expensive reads run at
+//! once.
 //!
 //! Invariants:
-//! 1. A read that waits for a slot holds no page that is not charged.
+//! 1. Any page that a read keeps while it waits for a slot is charged to the budget.
 //! 2. A slot is held only while the ring is read, and never while a client is waited for.
 
 use super::{CollectionError, Collections};

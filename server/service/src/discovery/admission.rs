@@ -1,5 +1,6 @@
 //! Admits growth of the registry. Its leader cannot tell a registration from a change of health, so its quota
-//! is enforced here too.
+//! is enforced here too. The registry holds *registrations* of instances and *reports* on the states of
+//! checks, and each kind has its own limit of memory.
 //!
 //! Invariants:
 //! 1. A deletion or a change of health is never refused.
@@ -62,7 +63,8 @@ async fn admit_edit(
         return Room::read(node, usize::MAX).await?.check(0);
     }
     let room = Room::read(node, REPORTS_BYTES_MAX.saturating_sub(usage.total_bytes)).await?;
-    // Leases have no owner, so the empty ones count as one more user.
+    // An edit without a transaction grants a lease. Leases have no owner, so those without keys count
+    // together as one more user.
     added_bytes.map_or_else(|| room.check(room.empty_lease_bytes), |bytes| room.admit(caller, usage, bytes))
 }
 
@@ -107,7 +109,8 @@ impl Room {
         if caller.may(Permission::WriteIn(&services, Scope::All)) {
             return self.check(added_bytes);
         }
-        // Most of the time the total fits, and the caller's services need not be added up.
+        // Invariant 2 needs `own + added < free - added`. Most of the time that holds even for the total of
+        // all users, and the caller's services need not be added up.
         let check = |own_bytes| self.check(own_bytes + 2 * added_bytes);
         check(usage.total_bytes).or_else(|_| check(usage.bytes_under(&caller.charged_prefixes(&services))))
     }

@@ -117,6 +117,7 @@ impl Catalog {
     /// Starts it once the registry has a record. Returns when it has been started, for that reason or
     /// another.
     pub async fn start_when_registry_is_used(self: &Arc<Catalog>) {
+        // The last revision at which the registry was empty. A collection that was never written is at 1.
         let mut empty_at = 1;
         while timeout(POLL_INTERVAL, self.wait_for(|_| true)).await.is_err() {
             if let Ok(revision) = self.registry.latest_revision().await

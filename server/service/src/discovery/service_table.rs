@@ -5,7 +5,8 @@
 //!    incomplete. Beyond `bytes_max` there is a reserve of half as much, which a service uses only while it
 //!    is smaller than what is left.
 //! 2. [`ServiceTable::index_of`] rises whenever the instances of that service change.
-//! 3. Copies of the registry's instances are kept apart: they belong to no service, and move no index.
+//! 3. Some keys are only *copies* of the registry's instances. They are kept apart: they belong to no
+//!    service, and move no index.
 //!
 //! A clone takes constant time.
 
@@ -23,7 +24,7 @@ use store::collection::CollectionItem;
 /// The approximate memory of an instance without its texts, and of each text without its bytes.
 const INSTANCE_BYTES: usize = 256;
 const TEXT_BYTES: usize = 48;
-/// The copies of all that the registry admits take less.
+/// The limit for copies. Those of all instances that the registry admits take less.
 const COPIES_BYTES_MAX: usize = 512 << 20;
 /// If this many services lack an instance, all count as incomplete.
 const INCOMPLETE_NAMES_MAX: usize = 256;
@@ -64,6 +65,7 @@ impl Entry {
 /// A service with at least one instance.
 #[derive(Clone, Debug, Default)]
 pub struct Service {
+    /// The revision of its last change.
     index: u64,
     pub(super) memory_bytes: usize,
     /// By address and key: two keys can spell the same IPv6 address.
@@ -90,13 +92,14 @@ impl Service {
 pub struct ServiceTable {
     /// One entry for each name and list of tags.
     pub one_per_tags: Representatives<Entry>,
+    /// One entry for each IP address.
     pub(super) one_per_ip: Representatives<Entry>,
     revision: u64,
     services: RedBlackTreeMapSync<String, Service>,
     by_ip: RedBlackTreeMapSync<(IpAddr, String), Arc<Entry>>,
     /// When each service has lost its last instance.
     removals: LastChanges,
-    /// By the IP addresses of instances.
+    /// When the instances at each IP address have last changed.
     pub(super) node_changes: LastChanges,
     changed_at: u64,
     copies: RedBlackTreeMapSync<String, Entry>,

@@ -1,4 +1,5 @@
-//! One state of the catalog.
+//! One state of the catalog, which merges two sources: the *entries*, which are the keys of the collection
+//! `services`, and the registry. A *node* or *machine* here is a host of services, not a member of the ring.
 
 use super::service_table::{Entry, Service, ServiceTable};
 use crate::follower::STALE_AFTER;
@@ -67,7 +68,7 @@ impl View {
         }
     }
 
-    /// Likewise for a node, with its instances and checks.
+    /// Like `changed_at`, for a node, with its instances and checks.
     pub fn node_changed_at(&self, node: &str) -> Revisions {
         Revisions {
             entries: self.entries.node_changes.of(node),
@@ -75,7 +76,7 @@ impl View {
         }
     }
 
-    /// Likewise for all nodes and instances, without their checks.
+    /// Like `changed_at`, for all nodes and instances, without their checks.
     pub fn listed_at(&self) -> Revisions {
         Revisions { entries: self.entries.changed_at(), registry: self.registry.listed_at() }
     }
@@ -107,7 +108,8 @@ impl View {
         entries.chain(self.registry.one_per_machine.iter().cloned()).collect()
     }
 
-    /// The instances with a facet, or all. A failing report may be replaced by its healthy entry.
+    /// The instances with a facet, which is a node or a failing status, or all. A failing report may be
+    /// replaced by its healthy entry.
     pub fn instances_with(&self, facet: Option<&Facet>) -> Vec<Arc<Instance>> {
         let registered =
             facet.map_or_else(|| self.registry.instances().collect(), |f| self.registry.instances_with(f));

@@ -1,5 +1,6 @@
-//! A watch of every change of plain keys or of many collections. The core reads the history, and this filters
-//! and meters it. With whole transactions, the events pass through an assembler first (`whole`).
+//! A watch of every change of plain keys or of many collections. The core reads the history, and this module
+//! filters the events, and charges their memory. With whole transactions, the events pass through an
+//! assembler first (`whole`).
 //!
 //! Invariants:
 //! 1. Each batch has the position after exactly its events, so a client that resumes from it gets every
@@ -48,7 +49,7 @@ pub struct ChangeQuery<'a> {
     pub prefix: &'a str,
     /// Selects values.
     pub filter: Option<DocumentFilter>,
-    /// The partitions.
+    /// The share of the partitions that it follows, if several consumers divide the work.
     pub share: Share,
     /// The most events in one batch; 0 for the default.
     pub limit: usize,
@@ -101,8 +102,10 @@ pub struct ChangeWatcher {
     watch: KeyWatch,
     position: WatchPosition,
     whole: Option<Box<Whole>>,
+    /// The number of partitions that the last poll has not reached.
     unreachable: usize,
     lag: Duration,
+    /// How often in a row it has paused because the node was busy.
     busy_pauses: u32,
     /// The memory of its positions, and of the last batch, which its client may take long to read.
     memory: Grant,
@@ -163,6 +166,7 @@ impl Api {
             (position, assembly) = resumed;
         } else if with_values {
             let range = share.range(position.indexes.len());
+            // This index makes the core list a partition's current values before its changes.
             position.indexes[range].fill(CURSOR_UNLISTED);
         }
         let whole = whole_transactions.then(|| {
@@ -230,8 +234,8 @@ impl ChangeWatcher {
         self.memory.force(self.positions_bytes());
         self.check_permissions()?;
         if self.unreachable * 2 > self.watch.share.range(self.position.indexes.len()).len() {
-            // The last batch has said so. This node is probably cut off, and another would serve the client
-            // better.
+            // Most partitions are unreachable, as the last batch has told the client. This node is probably
+            // cut off, and another would serve the client better.
             let waited = self.api.info().settings.core.operation_deadline;
             return Err(failure(&Failure::Unavailable { waited }, ""));
         }

@@ -6,8 +6,8 @@
 //! directories and backups contain it, so this is a stored format.
 //!
 //! Invariants:
-//! 1. No rule covers another. Every change rewrites one further record, so concurrent changes cannot pass
-//!    that check together.
+//! 1. No rule covers another. Every change also rewrites the record at `GUARD_KEY`, so concurrent changes
+//!    cannot pass that check together.
 //! 2. A change succeeds only when every partition has logged it.
 //!
 //! Source: `docs/design/watches.md`.
@@ -257,8 +257,8 @@ impl Api {
         Ok(())
     }
 
-    /// A leader of the previous release does not, while a stored ring waits at level 6 for the conversion of
-    /// its grants.
+    /// Histories need feature level 7. A ring from older data directories waits at level 6 until its users'
+    /// permissions are converted, and may meanwhile have leaders of the previous release.
     async fn do_all_leaders_keep_histories(&self) -> Result<bool, ApiError> {
         let status = self.on_behalf_of(Caller::default()).node_status().await?;
         Ok(status.durability.feature_level.includes(Level::L7))

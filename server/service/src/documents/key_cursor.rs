@@ -1,9 +1,13 @@
 //! How watchers of plain keys advance: a step asks the core which keys have changed, and reads them.
 //!
-//! Watchers with the same prefixes and the same position have one cursor. The first that needs the step after
-//! it takes that step for all of them, so a crowd costs one poll and one read. One change brings watchers to
+//! Watchers with the same prefixes and the same position have one cursor. The first watcher that needs the
+//! next step takes it for all of them, so a crowd costs one poll and one read. One change brings watchers to
 //! the same position, because the core answers their polls together. A watcher that has fallen behind takes
 //! steps of its own, and delays no other watcher.
+//!
+//! A cursor never changes: a step leads to another one. For example, a poll at cursor A names 6 changed keys.
+//! The first step reads 4 of them, and leads to cursor B, with A's position and 2 *unread* keys. The second
+//! reads those, and leads to cursor C, which has the poll's position.
 //!
 //! Invariants:
 //! 1. A cursor's position moves only after the keys that changed up to there have been read.
@@ -39,8 +43,8 @@ const READS_FIRST: usize = 4;
 const BATCH_BYTES: usize = 512 << 10;
 /// Values that arrive after a batch has reached this size are dropped, and read again for a later one.
 const BATCH_BYTES_MAX: usize = 2 << 20;
-/// How much of the following steps a cursor keeps for the watchers that are still at it, and the least that a
-/// step counts.
+/// A cursor keeps the steps after it alive up to this size, so that watchers that are slightly behind can
+/// reuse them. Each step counts as at least `STEP_BYTES_MIN`.
 const KEPT_BYTES_MAX: usize = 128 << 10;
 const STEP_BYTES_MIN: usize = 4 << 10;
 
@@ -80,8 +84,9 @@ pub(super) struct Progress {
     pub(super) prefixes: Arc<[Key]>,
     /// Everything up to here has been read.
     pub(super) position: WatchPosition,
-    /// The changed keys that have yet to be read, and the position after them.
+    /// The changed keys that have yet to be read.
     unread: VecDeque<(PartitionId, Key)>,
+    /// The position after the unread keys; `None` if the next step has to poll.
     next_position: Option<WatchPosition>,
     pub(super) unreachable: BTreeSet<PartitionId>,
 }
@@ -94,7 +99,8 @@ pub(crate) struct KeyCursors {
     clock: AtomicU64,
 }
 
-/// The prefixes, and the sum of the position's indexes.
+/// The prefixes, and the sum of the position's indexes. Two positions can have one sum, so a lookup compares
+/// them.
 type CursorName = (Arc<[Key]>, u64);
 
 /// A progress that watchers share.
@@ -104,6 +110,7 @@ pub(super) struct Cursor {
     pub(super) progress: Progress,
     /// The encoded position.
     token: OnceLock<Vec<u8>>,
+    /// The most keys that the next step reads.
     reads_max: usize,
     next: Mutex<NextStep>,
     /// The size of the steps through which earlier cursors keep this one.
@@ -113,8 +120,9 @@ pub(super) struct Cursor {
 
 #[derive(Debug, Default)]
 struct NextStep {
+    /// The step that was begun last, while any watcher holds it.
     latest: Weak<Step>,
-    /// It leads to a newer cursor, so these references form no cycle.
+    /// A step that is kept for later watchers. It leads to a newer cursor, so these references form no cycle.
     kept: Option<Arc<Step>>,
 }
 
@@ -127,6 +135,7 @@ pub(super) type Step = OnceCell<Option<Outcome>>;
 pub(super) struct Outcome {
     pub(super) events: Arc<KeyEvents>,
     pub(super) cursor: Arc<Cursor>,
+    /// By the clock of `KeyCursors` (invariant 2).
     reads_began: u64,
     pub(super) reads_ended: u64,
 }
@@ -136,7 +145,7 @@ pub(super) struct Advance {
     pub(super) outcome: Outcome,
     /// Other watchers find the step for as long as this lives.
     pub(super) step: Arc<Step>,
-    /// Why the step has read nothing.
+    /// The error, if the node was too busy to read any key.
     pub(super) busy: Option<ApiError>,
 }
 
@@ -158,8 +167,8 @@ impl KeyCursors {
         if let Some(known) = known.filter(|known| known.progress == progress) {
             return (known, false);
         }
-        // It may outlast this watcher. Each has reserved as much for a position, and the poll for the unread
-        // keys.
+        // The cursor may outlast this watcher, so the node pays for it. That is bounded, because each watcher
+        // has reserved as much for a position, and the poll has reserved it for the unread keys.
         let _memory = Account::of_node(api.account().budget()).force(Class::Events, progress.memory_bytes());
         let (token, next) = Default::default();
         let cursor =
@@ -231,14 +240,15 @@ impl Cursor {
             match (is_usable(&outcome), outcome, error) {
                 (true, Some(outcome), busy) => return Ok(Advance { outcome, step, busy }),
                 (_, _, Some(error)) => return Err(error),
-                // A step of its own, because a crowd that waited for each other's failures would learn of
-                // them one by one.
+                // Another watcher's step has failed, or began too early. This watcher takes one of its own,
+                // because a crowd that waited for each other's failures would learn of them one by one.
                 (_, _, None) => step = Arc::default(),
             }
         }
     }
 
-    /// Also returns whether this cursor may keep the step, and why it has read nothing.
+    /// Polls if no key is unread, and reads some keys. Also returns whether this cursor may keep the step,
+    /// and the error if the node was too busy to read any.
     async fn take_step(&self, api: &Api) -> Result<(Outcome, bool, Option<ApiError>), ApiError> {
         let mut progress = self.progress.clone();
         let _unread =
@@ -276,10 +286,11 @@ impl Progress {
             + self.unread.capacity() * size_of::<(PartitionId, Key)>()
     }
 
-    /// Returns the memory of the unread keys.
+    /// Polls the core for changed keys, which become the unread ones. Returns the grant for their memory.
     async fn wait_for_changes(&mut self, api: &Api) -> Result<Grant, ApiError> {
         if self.unreachable.len() * 2 > self.position.indexes.len() {
-            // The client has been told. This node is probably cut off, and another would serve it better.
+            // Most partitions are unreachable, as the client has been told. This node is probably cut off,
+            // and another would serve it better.
             let waited = api.info().settings.core.operation_deadline;
             return Err(failure(&Failure::Unavailable { waited }, ""));
         }
@@ -320,6 +331,7 @@ impl Progress {
         let (mut events, bytes, mut busy) = (KeyEvents::default(), read_bytes.load(Ordering::Relaxed), None);
         for (state, (partition, key)) in states.into_iter().zip(changed) {
             match state {
+                // The batch was full when this value arrived.
                 Ok(None) => self.unread.push_back((partition, key)),
                 Ok(Some((state, memory))) => {
                     events.states.push((key, state));

@@ -43,10 +43,11 @@ impl Api {
         limit: usize,
     ) -> Result<(SummaryPage, bool), ApiError> {
         let (limit, mut all) = (page_keys(limit), SummaryPage::default());
+        // Where the next page begins. It can be inside a revision, whose summary then spans two pages.
         let mut place = (if before == 0 { u64::MAX } else { before }, 0, Key::new(b""));
         loop {
-            // The first may continue the last one so far. One further summary shows that the others are
-            // complete.
+            // Two more summaries than are lacking: the page's first may only continue the last one so far,
+            // and one beyond the limit shows that the others are complete.
             let keys_max = to_u64(limit + 2 - all.summaries.len());
             let wanted = Box::new((KeyRange::prefix(prefix.as_bytes()), place.clone()));
             let query = Query::Revisions(wanted, PageBudget { keys_max, bytes_max: to_u64(PAGE_BYTES_MAX) });

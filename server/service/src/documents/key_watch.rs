@@ -1,4 +1,5 @@
-//! A watch of plain keys: it lists them, follows a cursor, applies its filter, and hands out positions.
+//! A watch of plain keys: it lists them, follows a cursor (`key_cursor`), applies its filter, and hands out
+//! positions.
 //!
 //! Invariants:
 //! 1. A position is handed out only after the keys that changed up to it have been read, and it covers all
@@ -68,8 +69,10 @@ pub struct KeyWatcher {
     cursor: Arc<Cursor>,
     /// When its last read has ended, by the cursors' clock.
     last_read: u64,
+    /// With a filter, the keys that the client holds.
     given: GivenKeys,
-    /// Each position that is sent moves this on by one interval.
+    /// Limits the rate of positions. Each one that is sent moves this on by one interval, and none is sent
+    /// while it is more than a burst ahead.
     positions_paid_until: Instant,
     /// Whether the client has had events or the position has moved, since the client last got one.
     is_position_new: bool,

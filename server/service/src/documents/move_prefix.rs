@@ -1,7 +1,8 @@
 //! Renames the keys with a prefix in a collection.
 //!
 //! The gateway reads them, and commits their new names on the condition that both prefixes are as it has read
-//! them. The entry has all values, so memory, quotas and history treat it as they do any edit.
+//! them. The entry has all values, so memory, quotas and history treat it as they do any edit. A prefix that
+//! is too large for one entry can be moved in *parts*: each call then moves only its first keys.
 //!
 //! Invariants:
 //! 1. All keys of a move, or of one of its parts, move in one revision, or none does. No key is overwritten.
@@ -102,6 +103,7 @@ impl Api {
         let (task, began) = (PrefixMove { api: self, collection, from, to, in_parts }, Instant::now());
         let _slot =
             self.collections().enter(Work::LargeRange, collection).await.map_err(|e| task.failed(e))?;
+        // A retry sends both to the leader, in order to get a turn that lasts long enough.
         let (mut conflicts, mut pace) = (0, Pace::default());
         loop {
             let attempted = Instant::now();

@@ -1,7 +1,8 @@
-//! Writes the [sign of life](destination::sign_of_life) after each delta, and renews that of an idle ring.
+//! Writes the [sign of life](destination::sign_of_life) after each delta, and renews that of an idle ring. It
+//! is a small file that names the newest chain link, and tells a standby that its source still runs.
 //!
-//! It has its own thread and connection, so a write that hangs delays neither a delta nor the renewal of the
-//! turn. Of the signs that become due meanwhile, only the latest is written.
+//! The writer has its own thread and connection, so a write that hangs delays neither a delta nor the renewal
+//! of the turn. Of the signs that become due meanwhile, only the latest is written.
 
 use super::Schedule;
 use super::chain_record::ChainRecord;
@@ -31,7 +32,7 @@ struct DueSign {
     ring: RingId,
     link: ChainLinkId,
     time_ms: u64,
-    /// It is dropped when the write has ended.
+    /// Dropping it closes the channel that `Signs::announce` has returned. `None` for a renewal.
     _waiter: Option<Sender<()>>,
 }
 
@@ -84,6 +85,7 @@ impl Writer {
                 (destination::open_sendable(location, &config::environment()?)?, Instant::now())
             }
         };
+        // Each hour has its own file from level 8 on. Earlier releases know only a single file.
         if level.includes(Level::L8) {
             self.hourly.write(&*storage, ring, sign)?;
         } else {

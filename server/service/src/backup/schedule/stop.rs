@@ -4,7 +4,8 @@
 //! writes a *request* to the ring, and stays until the holder of the turn for deltas has answered it.
 //!
 //! A memory-only node also writes a *mark*, which says that it stops. When all members have one, the ring's
-//! data is about to end. They then close to clients, and keep trying until `--stop-timeout`.
+//! data is about to end. These *last nodes* then close to clients, and keep trying to save until
+//! `--stop-timeout`.
 //!
 //! Invariants:
 //! 1. An answer means that every write that was acknowledged before the request is saved.
@@ -39,7 +40,7 @@ pub(super) const REQUEST_KEY: &[u8] = b"backup/stop";
 const MARK_PREFIX: &str = "backup/stopping/";
 const CLOSED: &[u8] = b"closed";
 /// How long saving may delay a stop that loses no data. Docker allows ten seconds, of which a node with peers
-/// needs most for its handover.
+/// needs most for its handover. A node without peers has the longer limit.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(4);
 const LONE_SAVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the last nodes wait for those that stopped just before them, and have yet to close.
@@ -67,7 +68,7 @@ pub enum LastWrites {
 enum Attempt {
     /// All writes from before this moment are saved.
     Saved(Moment),
-    /// The ring has never had any.
+    /// The ring has never had any data.
     Needless,
     LeftToOthers,
     Failed(String),
@@ -139,7 +140,7 @@ impl Api {
     async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) -> LastWrites {
         let (is_continuous, stop_timeout) = (settings.is_continuous, self.info.settings.core.stop_timeout);
         let deadline = Instant::now() + stop_timeout;
-        // The step that has closed the ring before has also decided what it saves.
+        // If the ring is closed already, as by a demotion, that step has also decided what it saves.
         let may_be_last = is_volatile(status) && status.availability.closure.is_none();
         let limit = if status.members_alive <= 1 { LONE_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
         let first =
@@ -224,7 +225,7 @@ impl Api {
                     sleep(CHECK_INTERVAL).await;
                 }
             };
-            // The platform may kill this node before that wait ends.
+            // The platform may kill this node before that wait ends, so a delta is saved in the meantime.
             let meanwhile = async {
                 _ = self.save_writes(true).await;
                 pending::<()>().await;
@@ -352,7 +353,8 @@ impl Api {
         let write = RecordWrite { key: Key::new(REQUEST_KEY), bytes: Some(Vec::new()) };
         let own = self.ring_collection.write(&self.collections, vec![write]).await?;
         until(self, |records| {
-            // The later requests are of nodes that stop at the same time, and whose cut needs this one.
+            // This node also waits for later requests. They are of nodes that stop at the same time, and the
+            // cut for them needs this node.
             ChainRecord::read(records).answered >= request_in(records).max(Some(own))
                 || has_new_backup(&before, &ScheduleRecord::read(records))
         })

@@ -1,4 +1,7 @@
 //! The blocking part of a full backup, and of the check of the destination.
+//!
+//! With its first backup, a ring writes an empty *marker* file. A node that does not find it there has
+//! another directory than the others, or has lost its mount.
 
 use super::chain_record::FullBackup;
 use super::claim;
@@ -27,9 +30,10 @@ pub(super) enum Attempted {
         end: Box<AttemptEnd>,
         /// The backup's id, if it is a base.
         base: Option<ChainLinkId>,
-        /// That of the ring's own collection, from before the backup.
+        /// The recovery ID of the partition with the ring's own collection, from before the backup.
         recovery_id: u64,
     },
+    /// The base of an idle ring was read again and is intact, so no backup was taken.
     BaseIntact {
         recovery_id: u64,
     },
@@ -45,7 +49,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Reads AWS's credentials file again, which may have been renewed.
+    /// Opens the destination. This reads AWS's credentials file again, which may have been renewed.
     fn open(&self) -> Result<Box<dyn Storage>, Diagnostic> {
         destination::open(&self.location, &config::environment()?)
     }
@@ -105,8 +109,9 @@ impl Task {
         let recovery_id = self.recovery_id(runtime)?;
         let is_salvaged = self.record.is_from_before_salvage(recovery_id);
         self.tenure.mark_beginning(&*storage)?;
-        // An interrupted attempt may still publish its file, which would then look foreign unless a later one
-        // is recorded.
+        // Reading the base again replaces a backup only if no attempt has failed. An interrupted attempt may
+        // still publish its file, which would look like that of a copy of the ring unless a later one is
+        // recorded.
         if let (FullBackup::CheckBase(base), Occasion::Schedule, 0) = (kind, occasion, self.record.failures)
             && !is_salvaged
         {
@@ -135,8 +140,8 @@ impl Task {
             true => job.run_base(&source).map(|(end, base)| (end, Some(base)))?,
             false => (job.run(&source)?, None),
         };
-        // A second marker would hide that a directory is not shared or not mounted. In a bucket, the first
-        // may have expired.
+        // In a directory, only the first backup writes the marker: writing it again would hide that the
+        // directory is not shared or not mounted. In a bucket, the marker may have expired.
         if (previous.is_none() || matches!(self.location, Location::S3 { .. }))
             && !self.has_marker(&*storage)?
         {

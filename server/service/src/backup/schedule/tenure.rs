@@ -1,5 +1,6 @@
 //! The ring's present [tenure](destination::line), which it keeps in its own collection and marks in its
-//! destination.
+//! destination. A tenure is a period in which one ring serves the data. A promotion, a restore and the
+//! undoing of a demotion each begin one.
 
 use super::next_sequence;
 use super::worker::Worker;
@@ -17,6 +18,7 @@ use telemetry::moment::Moment;
 /// Its value is the name of the tenure's mark.
 pub(in crate::backup) const KEY: &[u8] = b"backup/tenure";
 
+/// The present tenure. A ring that has recorded none, and was not promoted by release 0.9, is in its first.
 pub(in crate::backup) fn of(ring: RingId, records: &RingRecords) -> Tenure {
     let stored =
         records.get(KEY).and_then(|record| Tenure::parse(core::str::from_utf8(record.bytes()).ok()?));
@@ -46,15 +48,15 @@ impl Api {
         let records = self.ring_collection.sync().await?;
         let write = match source {
             Some((source, time_ms)) => begin(ring, &records, Tenure::first(source), time_ms),
-            // An interrupted restore has left it.
+            // This data is from no ring, so a recorded tenure is left over from an interrupted restore.
             None if records.get(KEY).is_some() => RecordWrite { key: Key::new(KEY), bytes: None },
             None => return Ok(()),
         };
         self.ring_collection.write(&self.collections, vec![write]).await.map(drop)
     }
 
-    /// Marks the beginning of a tenure in this node's destination, if it has one. It also marks its `end`,
-    /// given its last file and the successor that has caused it.
+    /// Marks the beginning of a tenure in this node's destination, if it has one. With `end`, it also marks
+    /// the tenure's end. That has the name of its last file, and the successor if one has caused the end.
     pub(in crate::backup) async fn mark_tenure(
         &self,
         worker: &mut Worker,

@@ -22,6 +22,7 @@ const STUCK_AFTER: Duration = Duration::from_mins(6);
 /// Runs one piece of work at a time.
 #[derive(Debug)]
 pub(in crate::backup) struct Worker {
+    /// It has a strong reference for as long as the last thread runs, even if that was abandoned.
     running: Weak<Supervision>,
     /// A thread that takes no step for this long is abandoned.
     stuck_after: Duration,
@@ -46,7 +47,8 @@ impl Worker {
         Worker { running: Weak::new(), stuck_after }
     }
 
-    /// Dropping the future cancels the work.
+    /// Runs `work` on a new thread. Fails at once while an earlier thread is still blocked. Dropping the
+    /// future cancels the work.
     pub(in crate::backup) async fn run<T: Send + 'static>(
         &mut self,
         location: &Location,
@@ -83,7 +85,8 @@ impl Worker {
     }
 }
 
-/// The stream only waits for a channel, so it can also be read while the runtime shuts down.
+/// Reads a backup's stream with blocking calls. The stream only waits for a channel, and uses no timer, so it
+/// can also be read while the runtime shuts down.
 pub(super) struct ChunkReader {
     chunks: BackupStream,
     unread: Bytes,

@@ -2,7 +2,9 @@
 //! that was named.
 //!
 //! The promoting node looks into the destination itself, so it can tell a silent destination from a long
-//! load. It leaves the loading to the node that has the turn, which it wakes by a record.
+//! load. It leaves the loading to the *follower*, the node that has the turn, which it wakes with the record
+//! `Wanted`. If the follower does not reach the point, the promotion may go on with the one that the standby
+//! holds.
 //!
 //! Invariant: a point is given up only if it was neither named nor the end of a demoted source.
 
@@ -32,9 +34,11 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_ATTEMPTS_MAX: u32 = 3;
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The follower repeats a failed round several times in this period.
+/// The promotion stops waiting for a follower that keeps failing for this long, in which it tries several
+/// times.
 const FAILING_MAX: Duration = Duration::from_secs(4);
-/// It covers the takeover of the turn, and a large delta. A full backup may take any time.
+/// The longest wait without progress. It covers the takeover of the turn, and a large delta. Reading a full
+/// backup counts as progress, however long it takes.
 const STANDSTILL_MAX: Duration = Duration::from_mins(1);
 
 /// What the destination says about the point of a promotion.
@@ -44,7 +48,7 @@ pub(super) struct CaughtUp {
     pub(super) required: Option<String>,
     /// Whether that point has the last writes of a demoted source.
     pub(super) is_complete: bool,
-    /// Why the standby may lack a point of the destination.
+    /// Why the standby may lack a point of the destination; empty if it has caught up.
     pub(super) shortfall: String,
 }
 
@@ -53,6 +57,7 @@ struct Target {
     file: String,
     time_s: u64,
     tenure: Tenure,
+    /// Whether it has the last writes of a demoted source.
     is_end: bool,
     fork: Option<Diagnostic>,
 }
@@ -117,7 +122,8 @@ async fn look(site: (&Api, &StandbySettings), choice: Choice) -> Result<Target, 
 }
 
 impl Api {
-    /// `at` is the name of the wanted point, or empty.
+    /// Waits until the standby has the point to be promoted, or cannot get it. `held` is its present point,
+    /// and `at` is the name of the wanted one, or empty for the newest.
     pub(super) async fn catch_up(
         &self,
         record: &StandbyRecord,
@@ -139,6 +145,7 @@ impl Api {
         };
         let target = match look((self, settings), choice).await {
             Ok(target) => target,
+            // Without the destination, the held point is promoted unless another was named or it is in doubt.
             Err(_) if held.file == at => return Ok(CaughtUp { required: named, ..CaughtUp::default() }),
             Err(error) if named.is_some() => return Err(error),
             Err(error) if error.code == errors::BACKUP_AMBIGUOUS => {

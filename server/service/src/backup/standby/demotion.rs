@@ -1,6 +1,8 @@
 //! Closes a ring for good, saves its last writes and marks that end. It also undoes that.
 //!
-//! Each step is recorded before the next begins, so any node can finish a demotion that was interrupted.
+//! The steps are those of `DemotionStep`. In the first, each partition logs a *fence*, after which it applies
+//! no client's write. Each step is recorded before the next begins, so any node can finish a demotion that
+//! was interrupted. A ring is *replaced* if another has begun a later tenure (`destination::line`).
 //!
 //! Invariants:
 //! 1. The last backup begins after every partition has logged its fence, so it has every acknowledged write.
@@ -81,7 +83,7 @@ pub(super) async fn finish_abandoned(api: &Api) {
         } else if demotion.step.is_final()
             && api.node_status().await.is_ok_and(|status| status.availability.closure.is_none())
         {
-            // This node has no replica that would show it.
+            // This node has no replica that would show it the fence, so it asks the partitions.
             _ = api.ask_standby(StandbyRequest::Inspect).await;
         }
     }
@@ -120,7 +122,7 @@ impl Api {
                 let fix = "start every node with the --backup-to that the standby follows";
                 let settings = settings.ok_or_else(|| refusal("this node has no --backup-to", fix))?;
                 let closure = self.node_status().await.map_err(diagnostic)?.availability.closure;
-                // Clients are served for as long as saving may take long, or fail.
+                // If saving may take long or fail, the ring is saved once while it still serves clients.
                 if closure.is_none()
                     && !core::mem::replace(&mut is_prepared, true)
                     && !self.is_nearly_saved(&read, settings)
@@ -267,7 +269,7 @@ impl Api {
         _ = copies.wait_for(|copy| copy.as_deref().and_then(StandbyRecord::revision) > revision).await;
     }
 
-    /// Returns what is to be recorded next.
+    /// Takes one step, and returns the demotion that is to be recorded next; `None` once it is undone.
     async fn take_demotion_step(
         &self,
         worker: &mut Worker,
@@ -303,6 +305,7 @@ impl Api {
                 Ok(Some(Demotion { step: DemotionStep::Done, ..demotion }))
             }
             DemotionStep::Undoing => {
+                // Once the last writes are saved, the end may be marked (invariant 2).
                 if !demotion.file.is_empty() {
                     settings?;
                     self.mark_tenure(worker, own, None).await?;

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 /// The longest pause between two calls for the same work.
 const UNATTENDED_MAX: Duration = Duration::from_secs(3);
 
+/// `None` while the work goes on.
 type Outcome<T> = Option<Result<T, Diagnostic>>;
 
 /// The work for the latest request `R` at this node, whose result is a `T`.

@@ -2,7 +2,8 @@
 //! little memory.
 //!
 //! A fingerprint has 32 bits of a hash of the entry's name, and 63 of a hash of its name and content. The
-//! hashes have random keys, so a client cannot choose entries that collide.
+//! hashes have random keys, so a client cannot choose entries that collide. The last bit is a *mark*, which
+//! notes that the other side of the comparison has the entry too.
 
 use core::hash::BuildHasher;
 use errors::Diagnostic;
@@ -30,7 +31,7 @@ impl Fingerprint {
     }
 }
 
-/// It is filled, sealed, and then searched.
+/// The set. It is filled with `insert`, sorted with `seal`, and only then searched.
 pub(super) struct Fingerprints {
     hashers: [RandomState; 2],
     shards: Vec<Vec<Fingerprint>>,
@@ -53,8 +54,8 @@ impl Fingerprints {
         Fingerprint([of_name, of_both >> 32, of_both].map(low_half)).unmarked()
     }
 
-    /// It leaves out when a key expires, because each backup measures that again. A new TTL has a new
-    /// version.
+    /// The first number of each name keeps the kinds of entries apart. The content leaves out when a key
+    /// expires, because each backup measures that again. A new TTL has a new version.
     pub(super) fn of_entry(&self, entry: &BackupEntry) -> Fingerprint {
         match entry {
             BackupEntry::Key { key, value, version, ttl_ms } => {

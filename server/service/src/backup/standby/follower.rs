@@ -1,4 +1,10 @@
-//! The thread of the node that has the turn. It takes the standby from point to point. All calls block.
+//! The thread of the standby's node that has the turn. It takes the standby from point to point, where a
+//! *point* is the source's state at one chain link. All calls block.
+//!
+//! Each *round* checks that every partition holds the recorded point, reads the source's sign of life
+//! (`destination::sign_of_life`), and lists the destination if that shows something new. It then loads the
+//! next point as `plan` chooses, in one stage: `begin`, the staging of the changes, and `commit`. A promotion
+//! that waits for a point asks for it with the record `Wanted`.
 
 use super::plan::{self, Plan};
 use super::record::{Progress, Wanted};
@@ -34,8 +40,8 @@ use tracing::{debug, info, warn};
 
 /// The records that each point replaces.
 const REPLACED_PREFIXES: [&[u8]; 3] = [ring_users::PREFIX.as_bytes(), INDEX_PREFIX, HISTORY_PREFIX];
-/// The standby looks for a new link so many times in each of the source's intervals, and at least with the
-/// next pause.
+/// The standby looks for a new link so many times in each interval between the source's deltas, and at least
+/// every `POLL_PAUSE_MAX`.
 const POLLS_PER_INTERVAL: u32 = 2;
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(4);
 const SLEEP_SLICE: Duration = Duration::from_millis(100);
@@ -214,12 +220,14 @@ impl<'a> Follower<'a> {
             self.settled = None;
             self.stop_at_fork(&source, &newest, &round)?;
             let reached = self.advance(&source, &newest, &round)?;
+            // More links follow, so the next round begins at once.
             if reached.as_ref().is_some_and(|file| *file != last) {
                 return Ok(Some(Duration::ZERO));
             }
             if let Some(wanted) = &self.wanted {
                 self.note(|progress| progress.answered_ms = wanted.asked_ms);
             }
+            // The source is silent, another ring has newer backups, and the operator has chosen no ring.
             if let (None, None, false, Some(other)) =
                 (&reached, self.settings.ring, self.is_alive(), newest.newer_ring)
             {
@@ -227,6 +235,7 @@ impl<'a> Follower<'a> {
             }
             self.settled = Some((last, Instant::now()));
         }
+        // The sign says up to when the standby's link has all writes, which keeps an idle source's lag low.
         if let (Some((sign, _)), Some((link, _))) = (&self.sign, &self.settled)
             && sign.link == *link
         {
@@ -254,6 +263,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
+    /// Whether a promotion waits for a point that the operator has named.
     fn is_named(&self) -> bool {
         self.wanted.as_ref().is_some_and(|wanted| wanted.file.is_some())
     }
@@ -327,6 +337,8 @@ impl<'a> Follower<'a> {
                 RestoreState::Loading(_) | RestoreState::Finished(_) => return Err(not_a_standby()),
             }
         }
+        // The point may be committed but not yet applied. Only a partition that refuses to apply it has lost
+        // it.
         if let (Some(stage), false) = (stage, is_whole) {
             let lost = self.ring.step(stage, StandbyStep::Apply)?;
             is_whole = lost == 0;
@@ -350,7 +362,8 @@ impl<'a> Follower<'a> {
         self.header.as_ref().map(|(_, header)| header.clone())
     }
 
-    /// Returns the name of the link that it has reached, or `None` if there was nothing to do.
+    /// Loads the next point towards the newest. Returns the name of the link that it has reached, or `None`
+    /// if there was nothing to do.
     fn advance(
         &mut self,
         source: &Source,
@@ -368,6 +381,7 @@ impl<'a> Follower<'a> {
         };
         self.tenure = newest.tenure.to_string();
         let _memory = self.ring.api.account().force(Class::Backups, BUFFER_BYTES);
+        // A delta that cannot be applied leads to the same point by a comparison of all data.
         let last = match (&plan, &header) {
             (Plan::Stay, _) => return Ok(None),
             (Plan::Next(number) | Plan::Across(number), Some(header)) => {
@@ -448,8 +462,9 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Applies the delta with this number to the point that has this header. Returns false if the standby's
-    /// data does not fit it.
+    /// Applies the delta with this number to the point that has this header. `is_next` says that the delta
+    /// directly follows that point, as opposed to `Plan::Across`. Returns false if the standby's data does
+    /// not fit it.
     fn apply_delta(
         &mut self,
         source: &Source,
@@ -493,6 +508,7 @@ impl<'a> Follower<'a> {
         Ok(true)
     }
 
+    /// Logs a step, and pauses if a test has asked for that.
     fn announce(&self, stage: u64, step: &str) {
         debug!(stage, "the standby {step}");
         if let Some(pause) = self.settings.step_pause {
@@ -593,6 +609,7 @@ fn changed_records(
     if held.is_some_and(|held| held.ring_records_sha256 == link.ring_records_sha256) {
         return Ok(None);
     }
+    // A delta whose records have not changed only names the link that has them.
     let holder = usize::try_from(link.ring_records_number).ok().and_then(|number| newest.links.get(number));
     let name = holder.map(|holder| holder.name.as_str()).unwrap_or_default();
     let records = if link.ring_records_number == link.number {

@@ -46,7 +46,8 @@ pub(super) fn check(
     let (saved, lines) = (listing.restorable(&*storage)?, lines.merged(&listing.lines()));
     let related = lines.related(newest.ring);
     let of_rings = saved.chunk_by(|a, b| a.ring == b.ring).filter_map(<[_]>::last);
-    // Only times can order two rings that no mark relates, as those of release 0.9.
+    // Rings that the marks of their tenures relate are ordered by those (`destination::line`). Others, such
+    // as those of release 0.9, can be ordered only by when they last served.
     let newer =
         of_rings.filter(|last| last.ring != newest.ring).find(|last| match related.contains(&last.ring) {
             true => lines.tenure_of(last) > newest.tenure,

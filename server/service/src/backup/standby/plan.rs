@@ -1,9 +1,10 @@
-//! Chooses how a standby gets from its point towards the newest one in the destination.
+//! Chooses how a standby gets from its point towards the newest one in the destination. A *point* here is the
+//! source's state at one chain link.
 //!
 //! A delta from cut A to cut B is right for any state between A and B, because it restates or deletes
 //! everything that was touched in that time. A chain goes on while the next base is written, so a standby is
-//! usually past that base's cut when it appears. It then goes on with the new chain's deltas, and skips the
-//! base.
+//! usually past that base's cut when the base appears. The standby then goes on with the new chain's deltas,
+//! and skips the base.
 
 use crate::backup::role::Point;
 use backup::{FileError, Header};
@@ -11,11 +12,11 @@ use destination::points::StoredChainLink;
 use errors::Diagnostic;
 use messages::chain::ChainPosition;
 
-/// The search for the last link before the standby's point reads so many headers. A comparison of all data is
-/// always right too.
+/// The search for the last link before the standby's point reads at most so many headers. It then falls back
+/// to a comparison of all data, which is always right.
 const HEADERS_MAX: usize = 32;
 
-/// The numbers are those of the newest point's links.
+/// The next step. Each number is a position in the newest chain, whose base is 0.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     /// The standby holds the newest point, or a later one.
@@ -51,6 +52,7 @@ pub(super) fn choose(
         Some(next) if next.bytes.is_none() => Err(missing(next)),
         Some(_) => Ok(plan(number + 1)),
     };
+    // A link without a size is missing from the destination, so only the links before it can be used.
     let whole = links.iter().take_while(|link| link.bytes.is_some()).count();
     if let Some((point, header)) = held {
         if let Some(number) = links.iter().position(|link| link.name == point.file) {

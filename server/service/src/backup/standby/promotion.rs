@@ -1,5 +1,5 @@
-//! Opens a standby at the last point that it has committed, after it has caught up. It can do without the
-//! destination.
+//! Opens a standby at the last point that it has committed, after it has caught up. A *point* here is the
+//! source's state at one chain link. A promotion works even if the destination cannot be read.
 //!
 //! Each step is recorded before the next begins, so any node can finish a promotion that was interrupted.
 //!
@@ -65,8 +65,8 @@ impl Api {
         Ok(v1::PromoteResponse { shortfall: caught_up.shortfall, ..done })
     }
 
-    /// Without `asked`, it only finishes a promotion that has begun. That also has the point which the
-    /// operator has named.
+    /// Takes the steps of a promotion. `asked` has the result of catching up, and the point that the operator
+    /// has named, or an empty string. Without it, this only finishes a promotion that has begun.
     pub(super) async fn complete_promotion(
         &self,
         asked: Option<(&CaughtUp, &str)>,
@@ -90,6 +90,7 @@ impl Api {
                 tokio::time::sleep(pause).await;
             }
             let (ring, mut writes) = (self.ring_id().await?, Vec::new());
+            // The next step to record, and the number of partitions that have lost the point.
             let (promotion, lost) = match (record.promotion, asked) {
                 (Promotion::NotAsked, Some((caught_up, at))) => {
                     check_point(&point, caught_up, at)?;

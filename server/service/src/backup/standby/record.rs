@@ -10,7 +10,7 @@ use store::Key;
 /// waits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Wanted {
-    /// It tells two requests apart.
+    /// The Unix time of the request, which only tells two requests apart.
     pub(super) asked_ms: u64,
     /// The point that is to be loaded instead of the newest.
     pub(super) file: Option<String>,
@@ -35,7 +35,8 @@ impl Wanted {
     }
 }
 
-/// What the node that follows the source reports. Times are Unix times by the source's clocks, or 0.
+/// What the node that follows the source reports. Times are Unix times by the source's clocks. An unknown
+/// time is 0, and a text that does not apply is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Progress {

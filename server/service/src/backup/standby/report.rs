@@ -150,8 +150,9 @@ impl Api {
         })
     }
 
-    /// Whether this node was meant for a standby, but has joined an ordinary ring. That may have
-    /// `--standby-of` too, but only for the day when a ring at another destination follows it.
+    /// Whether this node was meant for a standby, but has joined an ordinary ring. An ordinary ring may have
+    /// `--standby-of` on purpose, to learn when another site has replaced it. It then also has a
+    /// `--backup-to`, and `--standby-of` names that same destination or one to which it does not save.
     pub(super) fn has_joined_by_mistake(&self, status: &NodeStatus, records: &RingRecords) -> bool {
         let settings = &self.info.settings;
         let Some(standby) = &settings.standby else { return false };
@@ -188,6 +189,7 @@ impl Api {
     pub(crate) fn scrape_standby(&self, status: &NodeStatus, page: &mut Exposition) {
         let standby = self.standby_status(status);
         let uptime = self.info.started.elapsed();
+        // A standby without a point counts as behind since this node started.
         let lag =
             standby.as_ref().map(|standby| standby.lag_ms.map_or(uptime, core::time::Duration::from_millis));
         page.count("kvnode_standby", &[], u64::from(standby.is_some()));

@@ -1,4 +1,8 @@
-//! The destination as a standby reads it. All calls block.
+//! The destination as a standby reads it: chooses the point to follow, and opens its files. All calls block.
+//!
+//! A *point* here is one restorable state: a full backup, or a chain up to one of its deltas. A destination
+//! can hold the points of several rings. Rings that have continued each other's data form a *line*, in which
+//! each serves for a *tenure* (`destination::line`).
 
 use super::now_ms;
 use crate::Api;
@@ -161,13 +165,14 @@ impl Source {
         Ok(newest)
     }
 
-    /// Whether `other` is of a successor of a ring that has gone on beside it, up to its point `last` or
-    /// later.
+    /// Whether the ring of `other` began after the ring of `last`, which has nevertheless gone on serving.
     fn is_rival(&self, lines: &Lines, last: &StoredBackup, other: &StoredBackup) -> bool {
         let since_ms = lines.tenure_of(other).since_ms;
         since_ms > lines.tenure_of(last).since_ms && active_ms(&*self.storage, last) > since_ms
     }
 
+    /// The point to follow. The candidates are the *heads*: the newest points of the rings that no other has
+    /// replaced. The standby's `present` source is preferred while it is a head, or may still be running.
     fn select<'a>(
         &self,
         choice: &Choice,
@@ -243,8 +248,8 @@ impl Source {
         Ok(Newest::new(&points, listing.lines(), &of_ring(&all, last.ring), last))
     }
 
-    /// Whether the ring says that it has not changed since a link, which another copy of it has continued
-    /// meanwhile.
+    /// Detects a fork in which only one copy writes: the sign of life says that the ring was still unchanged
+    /// at a link, well after the time of the next link.
     fn has_quiet_original(&self, newest: &Newest) -> bool {
         let Some(sign) = SignOfLife::read(&*self.storage, newest.ring) else { return false };
         let next = newest.links.iter().skip_while(|link| link.name != sign.link).nth(1);
@@ -329,6 +334,7 @@ pub(super) fn whole_header(reader: &Reader<'_>) -> Result<Header, FileError> {
 pub(super) struct PointFiles {
     storage: Rc<dyn Storage>,
     links: Vec<StoredChainLink>,
+    /// The keys that may open the last link, whose origin was checked, and those for the links before it.
     of_last: Decryption,
     of_earlier: Decryption,
     ahead: RefCell<ReadAhead>,
@@ -353,6 +359,7 @@ impl ChainFiles for PointFiles {
         decryption.open(file, &self.name(number), UNENCRYPTED_FIX)
     }
 
+    /// The chain's reader calls this for a broken link, with the number of the last whole one.
     fn advice(&self, whole: Option<u32>) -> String {
         self.whole_links
             .set(Some(whole.and_then(|number| usize::try_from(number).ok()).map_or(0, |last| last + 1)));

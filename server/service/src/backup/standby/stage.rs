@@ -1,6 +1,9 @@
 //! Turns a delta or a full backup into the changes of a stage, and sends those to the partitions. All calls
 //! block.
 //!
+//! A full backup does not say what was deleted, and a delta may say so only by listing all that is left in a
+//! *scope*, such as one collection. So the standby's own data is scanned for the entries that the file lacks.
+//!
 //! Invariant: a deletion that follows from what the standby holds is sent only after all puts are staged. The
 //! first change of an entry counts, so such a deletion never undoes a put.
 
@@ -22,8 +25,8 @@ use store::standby::{EXPIRY_MARK, StagedChange, StandbyStep};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// Changes are sent together up to this size. Each counts at least the second, because a replica's work
-/// depends on their number.
+/// Changes are sent together up to this size. Each counts as at least `CHANGE_BYTES_MIN`, because a replica's
+/// work depends on their number.
 const BATCH_BYTES: usize = 2 << 20;
 const CHANGE_BYTES_MIN: usize = 128;
 const SENT_BATCHES_MAX: usize = 2;
@@ -69,7 +72,7 @@ impl RingAccess<'_> {
         self.call(move |api| async move { api.take_standby_step(stage, step).await })
     }
 
-    /// Visits every entry of some partitions.
+    /// Visits every entry of some partitions. The next pages are read while the last ones are visited.
     fn scan(
         &self,
         mut unread: impl Iterator<Item = PartitionId>,
@@ -107,12 +110,14 @@ pub(super) fn superseded() -> Diagnostic {
 /// The scopes of which a delta names every entry.
 struct Lists {
     scopes: BTreeSet<ListedScope>,
+    /// The entries and the collections that the delta names as unchanged.
     kept: Fingerprints,
     kept_collections: Fingerprints,
 }
 
 impl Lists {
-    /// Whether an entry of the standby is gone, unless the delta puts it.
+    /// Whether an entry of the standby is gone, unless the delta puts it. It also marks the entry as present,
+    /// so that `add_delta` can tell whether the standby has all kept entries.
     fn omit(&mut self, position: &BackupPosition, source: Partitions) -> bool {
         let owner = position.routing_key();
         let partition = source.locate(owner.as_bytes()).0.0;
@@ -204,6 +209,7 @@ impl<'a> Stage<'a> {
     }
 
     fn put(&mut self, mut entry: BackupEntry, expires_at_ms: Option<u64>) -> Result<(), Diagnostic> {
+        // A standby stores a Unix time of expiry in place of each TTL, which the promotion converts back.
         // Nothing gets more than its full TTL, whatever the source's clock says.
         if let BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } = &mut entry {
             // Release 0.8 saves only the full TTL.
@@ -254,7 +260,7 @@ impl<'a> Stage<'a> {
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             ring.supervision.step()?;
             for (entry, expires_at_ms) in block.timed_entries().map_err(unreadable)? {
-                // A lease that was renewed has a new time of expiry, and nothing else shows that.
+                // A TTL lease is always staged, because its fingerprint does not show that it was renewed.
                 if !is_compared || !held.mark(held.of_entry(&entry)) || entry.ttl_lease().is_some() {
                     self.put(entry, expires_at_ms)?;
                 }

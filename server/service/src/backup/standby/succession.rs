@@ -1,11 +1,13 @@
 //! Closes a ring when its `--standby-of` shows that another ring has replaced it.
 //!
-//! Every node looks for itself, so it needs no quorum to close. The first that finds a successor also has the
-//! partitions fenced, which lasts when the destination cannot be read.
+//! A *successor* is a ring that has marked a later tenure in that destination (`destination::line`). Every
+//! node looks for one itself, so it needs no quorum to close. The first that finds a successor also has the
+//! partitions fenced (`demotion`), which keeps the ring closed even when the destination cannot be read.
 //!
 //! Invariants:
-//! 1. A member that restarts serves no client until it has listed that destination. One that cannot be read
-//!    keeps it closed only if the setting is new, because a ring must survive the loss of the other site.
+//! 1. A member that restarts serves no client until it has listed that destination. A destination that cannot
+//!    be read keeps it closed only if the setting is new, because a ring must survive the loss of the other
+//!    site.
 //! 2. A ring is closed as replaced only after a linearizable read of its own tenure.
 //!
 //! Source: `docs/design/standby.md`, "An old site".
@@ -62,7 +64,7 @@ fn is_open(record: Option<&StandbyRecord>) -> bool {
     record.is_none_or(|record| record.promotion == Promotion::Done && record.demotion.is_none())
 }
 
-/// It never returns.
+/// Looks for a successor regularly while the ring is open. It never returns.
 pub(super) async fn watch(api: &Api, settings: &StandbySettings, new_setting: Option<oneshot::Sender<()>>) {
     let closure = api.info.settings.core.closure;
     let mut guard = Guard { api, closure, new_setting, own_worker: Worker::default() };
@@ -109,6 +111,7 @@ impl Api {
         let (settings, mut worker) = (&self.info.settings, Worker::default());
         let other = read(&mut worker, &settings.standby.as_ref()?.location, false);
         let successor = timeout(LOOK_TIMEOUT, other).await.ok()?.ok()?.lines.with(own).successor(own.ring)?;
+        // This ring's own destination may show that it has served again since that successor.
         if let Some(backup) = &settings.backup
             && let Ok(Ok(found)) = timeout(LOOK_TIMEOUT, read(&mut worker, &backup.location, false)).await
             && found.lines.latest(own.ring) > successor
@@ -119,6 +122,7 @@ impl Api {
     }
 }
 
+/// Closes and opens this node, according to what the destination shows.
 struct Guard<'a> {
     api: &'a Api,
     /// What this module has told the core.
@@ -129,7 +133,8 @@ struct Guard<'a> {
 }
 
 impl Guard<'_> {
-    /// Ends the doubt.
+    /// Ends the doubt about a successor: closes this node as replaced if there is one, and otherwise opens
+    /// it.
     async fn confirm(&mut self, successor: Option<Tenure>) {
         let closure = successor.map(|tenure| Closure::Replaced { by: tenure.ring });
         if core::mem::replace(&mut self.closure, closure) != closure {

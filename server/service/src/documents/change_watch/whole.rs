@@ -1,4 +1,6 @@
 //! Drives the assembler of a watch of whole transactions: sends its requests, and reads the ends of the logs.
+//! The assembler (`dht::assembler`) asks for those last indexes when it cannot tell without them that the
+//! client's copy is consistent.
 //!
 //! Invariant: the watcher's position and `assembly` are those after the last batch that was returned. The
 //! assembler may be one batch further, which waits in `taken`.
@@ -31,6 +33,7 @@ pub(super) struct Whole {
     /// Whether the last batch has only a part of a transaction.
     pub(super) is_partial: bool,
     taken: Option<Assembled>,
+    /// The earliest time for the next read of the ends.
     ends_due: Instant,
     /// Since when events wait, and none was delivered.
     stalled_since: Option<Instant>,
@@ -146,6 +149,7 @@ impl ChangeWatcher {
         }
         let watch = self.watch.clone();
         let (request, ends_due) = (self.whole().assembler.request(&watch), self.whole().ends_due);
+        // The poll must not outlast the time at which the ends may be read.
         let changes = if is_early {
             let Ok(changes) = timeout_at(ends_due, self.poll(request)).await else { return Ok(()) };
             changes?
