@@ -1,5 +1,8 @@
 //! Server-sent events that update the dashboard within a second of a change on the node.
 //!
+//! A stream has three kinds of events: `state` has the status and the members, `ring` or `chord` has the
+//! placement whenever that changes, and `feed` has the new entries of the node's list of recent events.
+//!
 //! Source: WHATWG HTML, "Server-sent events".
 
 use super::{Dashboard, chord};
@@ -33,7 +36,7 @@ const QUEUED_EVENTS_MAX: usize = 8;
 pub(super) enum Placement {
     /// `ring`: every range of partitions, as the command line prints them. There are thousands.
     Ranges,
-    /// `chord`: each node's share, which is what the pages ask for.
+    /// `chord`: how many partitions each node holds, which is what the pages ask for.
     Shares,
 }
 
@@ -56,7 +59,8 @@ fn event(name: &str, data: &Json) -> Bytes {
     Bytes::from(format!("event: {name}\ndata: {data}\n\n"))
 }
 
-/// Starts the event stream for one viewer. It ends when its writer or its reader is dropped.
+/// Starts the event stream for one viewer. `slot` counts the viewer towards the node's limit until the stream
+/// ends, which is when the viewer leaves or the node stops.
 pub(super) fn start_stream(dashboard: Arc<Dashboard>, placement: Placement, slot: Slot) -> Body {
     let (out, mut events) = mpsc::channel(QUEUED_EVENTS_MAX);
     task::spawn(async move {

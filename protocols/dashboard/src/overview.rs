@@ -9,7 +9,8 @@ use telemetry::samples::MetricsHistory;
 
 pub(super) fn health_json(overview: &Overview) -> Json {
     let cause = |c: &Cause| json!({ "kind": c.kind, "severity": c.severity.name(), "text": c.text, "consequences": c.consequences });
-    // The page has its own place for these, and must not call a missing node replaced.
+    // The page shows these facts elsewhere, so they are left out of the notes. While a member is missing, no
+    // note may call the lost members replaced.
     let rest = StatusResponse {
         members_lost: if overview.missing.is_empty() { overview.status.members_lost } else { 0 },
         dead_hosts: None,

@@ -1,7 +1,7 @@
 //! The beginnings of the values of listed keys.
 //!
-//! A listing has no values, because one of them can be larger than a whole page. The page asks only for those
-//! that have changed.
+//! A listing has no values, because one of them can be larger than a whole page. The browser asks for these
+//! *previews* separately, and only for the keys that have changed.
 
 use super::fallback::Fallback;
 use super::response::{Answer, JsonResponse, api_error_json, bad_request, field};

@@ -80,6 +80,7 @@ pub(super) async fn handle(api: &Api, body: &Json) -> Answer {
         .unzip();
     let commit = body.get("commit").and_then(Json::as_bool).unwrap_or(false);
     let conflicts = body.get("conflicts").and_then(Json::as_u64).unwrap_or(0);
+    // A commit gets an ID, and is sent again after an unknown outcome, only if its log has all its keys.
     let is_idempotent =
         commit && !log.entries.is_empty() && steps.iter().all(|s| log.entries.contains_key(&s.key));
     let mut txn = TxRequest {

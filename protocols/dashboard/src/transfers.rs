@@ -1,5 +1,5 @@
 //! The snapshots that the members are sending to each other. Only its sender knows of a transfer, so this
-//! node asks them.
+//! node asks each member for its member list, which shows that member's transfers.
 //!
 //! Invariant: however many pages are open, a member is asked at most twice a second. Without a page, none is.
 

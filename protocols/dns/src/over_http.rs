@@ -42,6 +42,7 @@ async fn answer(api: &Api, head: &Parts, body: &mut ClientBody) -> Result<Vec<u8
     }
     let query = Query::parse(&body.read_to_end(QUERY_BYTES_MAX).await?)
         .ok_or_else(|| malformed("its body is no query"))?;
+    // An agent may answer under another zone, and at its own address, so it names both in headers.
     let header = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let own = &api.info().settings.discovery;
     let zone = zone(header(ZONE_HEADER).unwrap_or(&own.zone)).map_err(malformed)?;

@@ -1,4 +1,7 @@
 //! Answers a query from the node's catalog of services.
+//!
+//! The catalog has two sources: the *entries*, which are the keys of the collection `services`, and the
+//! registry. A *node* is here Consul's word for a machine, except for the node that answers.
 
 use super::zone::{Instances, RECORDS_MAX, Selector, Subject, Targets, Zone};
 use config::discovery::DiscoverySettings;
@@ -84,7 +87,7 @@ impl Registry {
     }
 }
 
-/// Only a current and complete catalog can tell that there are no instances.
+/// The instances of a subject. Only a current and complete catalog can tell that there are none.
 pub(super) fn look_up(view: &View, subject: Subject<'_>) -> Instances {
     let targets = match subject {
         Subject::Service(selector) => targets(view, selector),
@@ -117,7 +120,8 @@ fn registered<'a>(view: &'a View, service: &str) -> impl Iterator<Item = &'a Ins
         .filter(|instance| instance.origin == Origin::Http && instance.status() != Status::Critical)
 }
 
-/// Up to [`RECORDS_MAX`] entries of each family, and as many instances of each kind from the registry.
+/// Up to [`RECORDS_MAX`] entries of each IP family. The registry adds as many instances of each family, and
+/// as many with a host name.
 fn targets(view: &View, selector: &Selector<'_>) -> Targets {
     let (mut targets, tag) = (Targets::default(), selector.tag.as_ref());
     if let Some(service) = view.entries.service(selector.service) {
@@ -139,7 +143,7 @@ fn targets(view: &View, selector: &Selector<'_>) -> Targets {
             Err(name) => targets.add_host(name, instance.service().port, weight),
         }
     }
-    // A service that users have registered under this name keeps it for itself.
+    // The service `consul` lists the nodes of the ring, unless users have registered one of that name.
     if selector.service == SERVERS
         && tag.is_none()
         && targets.is_empty()

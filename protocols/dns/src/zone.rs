@@ -1,5 +1,8 @@
 //! The names and records of the zone, which is `kvnode` in these comments.
 //!
+//! An *empty non-terminal* is a name without records that has names below it, such as `service.kvnode`.
+//! NODATA is a successful response without records.
+//!
 //! Invariants:
 //! 1. NXDOMAIN means that neither the name nor any name below it exists (RFC 8020). Resolvers that minimise
 //!    query names stop at the first NXDOMAIN, so an empty non-terminal gets NODATA.
@@ -72,13 +75,14 @@ impl Targets {
     }
 }
 
-/// What the registry knows about a [`Subject`].
+/// What the catalog knows about a [`Subject`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Instances {
     /// If there are none, the name does not exist.
     Known(Targets),
     /// There are none, but a name below this one has some.
     OnlyBelow,
+    /// The catalog is unavailable, or has no instances but may lack some. The response is SERVFAIL.
     Unknown,
 }
 
@@ -255,6 +259,8 @@ impl Zone {
             && !is_rfc_2782
             && [RecordType::A, RecordType::AAAA, RecordType::CNAME].into_iter().any(wants)
         {
+            // Without any address, the name is an alias of one host name, since a name can have only one
+            // CNAME.
             let first = rrset(targets.hosts.into_iter(), query).into_iter().take(1);
             answer.records.extend(first.map(|((host, _), _)| record(name, RData::CNAME(CNAME(host)))));
         }

@@ -1,8 +1,8 @@
 //! `etcdserverpb.Auth`, as a view of the ring's users and roles. A token also works as its user's password.
 //!
 //! At a node that requires no login, `Authenticate` reports that authentication is not enabled, and clients
-//! continue without it. Local users are shown, and cannot be changed. A role's permissions are those in the
-//! key space of the call.
+//! continue without it. *Local* users, which come from a node's users file or root token, are shown but
+//! cannot be changed. A role's permissions are those in the key space of the call.
 
 mod permissions;
 
@@ -67,6 +67,7 @@ impl Etcd {
         String::from_utf8_lossy(self.collection.as_bytes()).into_owned()
     }
 
+    /// Checks that the caller may manage users, and logs the action `what`.
     fn check_manager(&self, what: &'static str) -> Result<(), Status> {
         self.api.authorize_user_management(what).map_err(|report| match report.code {
             code if code == ::errors::LOGIN_NOT_REQUIRED => Status::failed_precondition(format!(
@@ -81,7 +82,8 @@ impl Etcd {
         if self.api.may_manage_users() { Ok(()) } else { self.check_manager(what) }
     }
 
-    /// etcd's API cannot say that a change has missed some nodes, so the log does.
+    /// Changes users or roles. etcd's API cannot say that a change has missed some nodes, so the node's log
+    /// does.
     async fn change_records(
         &self,
         what: &'static str,
@@ -135,7 +137,7 @@ impl Etcd {
         self.change_records(what, change).await
     }
 
-    /// An empty password is none.
+    /// Hashes a new password. An empty password is none.
     async fn new_password(&self, password: &str, hashed: &str) -> Result<Option<Password>, Status> {
         self.refuse_others("set a password")?;
         if !hashed.is_empty() {
@@ -200,6 +202,7 @@ impl Auth for Etcd {
         }
         let basic = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
         let headers = HeaderMap::from_iter(HeaderValue::from_str(&basic).map(|basic| (AUTHORIZATION, basic)));
+        // A password that is a valid token is returned as the token. Any other has to be the user's password.
         let token = match access.authenticate(&headers, &Extensions::new()) {
             Ok(_) => password,
             Err(report) => self.api.log_in(name.clone(), password).await.map_err(|error| {

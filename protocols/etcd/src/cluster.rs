@@ -15,9 +15,9 @@ use ring::members::MemberState;
 use std::net::SocketAddr;
 use tonic::{Request, Response, Status, async_trait};
 
-/// Whether clients should know a member. As in etcd, one that does not respond stays a member: it may be this
-/// node that is cut off. It is dropped once a later process has taken its address, or the ring has replaced a
-/// durable one.
+/// Whether clients should know a member. As in etcd, one that does not respond stays a member, because it may
+/// be this node that is cut off. A dead member is dropped once a later process has taken its address, or, if
+/// it is durable, once the ring has replaced it.
 fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
     let replaces = |other: &MemberView| {
         other.info.node.addr == member.info.node.addr
@@ -44,9 +44,9 @@ impl Etcd {
 
     /// Where a client reaches the same key space at a member.
     ///
-    /// A member's advertised address would lead the client of a bound listener into another key space.
-    /// Members do not know each other's listeners, so they are taken to use the same port. If the listener
-    /// has an IP address of its own, theirs are unknown.
+    /// A listener can be *bound* to a key space, and a member's advertised address would lead its client into
+    /// another. Members do not know each other's listeners, so they are taken to use the same port. If the
+    /// listener has an IP address of its own, the addresses of the other members are unknown.
     fn client_address(&self, member: &MemberView, is_own: bool) -> Option<SocketAddr> {
         let Binding::Listener(listener) = self.binding else { return member.info.client_addr };
         let ip = listener.ip().to_canonical();

@@ -1,7 +1,7 @@
 //! Reads keys at one revision, page by page, for `Snapshot`, `HashKV` and `RangeStream`.
 //!
-//! A snapshot reads from a pin, so that no compaction ends it. Without a leader, or after the pin is lost, it
-//! reads the same revision from the history of any replica.
+//! The call `Snapshot` reads from a pin, so that no compaction ends it. Without a leader, or after the pin is
+//! lost, it reads the same revision from the history of any replica.
 
 use super::Etcd;
 use super::errors::to_status;
@@ -23,7 +23,7 @@ const PAGE_BUDGET: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 2
 pub(super) struct Dump {
     etcd: Etcd,
     staleness: Option<Staleness>,
-    /// The rest of the range, with what is left of its limit.
+    /// The rest of the range, with what is left of its limit. `None` after the last page.
     next: Option<RangeQuery>,
     pin: Option<PinnedCollection>,
     /// Whether the next page waits for its turn among the node's scans.
@@ -70,7 +70,7 @@ impl Dump {
     /// The next page, or `None` after the last one.
     pub(super) async fn next(&mut self) -> Result<Option<RangePage>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
-        // A dump has no deadline.
+        // A dump has no deadline, so it waits for its turn without one.
         let _slot = match core::mem::replace(&mut self.is_scan, true) {
             true => Some(self.etcd.api.account().wait_for(Work::Scan, self.staleness.is_some()).await),
             false => None,
@@ -95,6 +95,7 @@ impl Dump {
             range.revision = if range.revision == 0 { page.revision } else { range.revision };
             if range.limit > 0 {
                 range.limit = range.limit.saturating_sub(ring::to_u64(page.items.len()));
+                // Beyond the limit, the pages only count the remaining keys.
                 range.projection = if range.limit == 0 { Projection::Count } else { range.projection };
             }
             self.next = Some(range);
@@ -123,7 +124,8 @@ impl Etcd {
         Ok((now.unwrap_or_default(), u32::from_be_bytes([a, b, c, d]).max(1)))
     }
 
-    /// The oldest readable revision, if the collection has been compacted.
+    /// The oldest readable revision, if the collection has been compacted. The error of a read at revision 1
+    /// names it.
     pub(super) async fn compacted(&self) -> Result<Option<u64>, Status> {
         let range = RangeQuery {
             revision: 1,

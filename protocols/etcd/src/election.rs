@@ -26,7 +26,7 @@ const BUFFERED_RESPONSES_MAX: usize = 16;
 
 type LeaderSender = mpsc::Sender<Result<LeaderResponse, Status>>;
 
-/// The queue entry that a `LeaderKey` refers to.
+/// The queue entry that a `LeaderKey` refers to. An election is a queue, whose first entry is the leader.
 fn queue_entry(leader: Option<LeaderKey>) -> Result<QueueEntry, Status> {
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(|| Status::unknown(NO_LEADER_KEY))?;
     let created = u64::try_from(rev).unwrap_or(0);

@@ -30,7 +30,8 @@ use tower_service::Service;
 
 /// The path prefixes of etcd's gRPC services.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
-/// What a client calls before it has logged in, from any address. Scripts ask whether they have to.
+/// What a client calls before it has logged in, from any address. Scripts call the status to learn whether
+/// they have to log in.
 const LOGIN_PATHS: [&str; 5] = [
     "/auth/status",
     "/etcdserverpb.Auth/AuthStatus",
@@ -67,7 +68,7 @@ impl EtcdEndpoint {
         path == "/health" || Check::at(path).is_some()
     }
 
-    /// Whether the event loop may answer calls itself. It cannot wait for the node's identity.
+    /// Whether the fast path may answer calls. It cannot wait for the node's identity, so that must be known.
     pub(crate) fn has_fast_path(&self) -> bool {
         self.node.identity.initialized()
     }

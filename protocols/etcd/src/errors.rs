@@ -48,8 +48,8 @@ pub(super) fn not_implemented<T>(method: &str) -> Result<T, Status> {
     Err(Status::unimplemented(format!("method {method} not implemented")))
 }
 
-/// The status for credentials that were not accepted. A node that cannot check them yet sends its clients to
-/// another.
+/// The status for credentials that were not accepted: `refusal`, unless the node has not loaded the users
+/// yet. Such a node sends its clients to another.
 pub(super) fn unless_not_loaded(report: &Diagnostic, refusal: Status) -> Status {
     if report.code == UNAUTHENTICATED { refusal } else { Status::unavailable(NOT_SERVING) }
 }
@@ -59,7 +59,8 @@ pub(super) fn over_budget(report: Diagnostic) -> Status {
     ApiError::from(report).into()
 }
 
-/// Gives a write whose response does not fit into memory etcd's status for an unknown outcome.
+/// Translates the error of a write that has run, but whose response does not fit into memory, to etcd's
+/// status for an unknown outcome. Any other status stays.
 pub(super) fn status_of_write(status: Status) -> Status {
     let lacks_response = ApiError::from_status(&status)
         .is_some_and(|error| error.diagnostic().code == RESPONSE_MEMORY_EXHAUSTED);

@@ -71,6 +71,7 @@ impl EtcdEndpoint {
         if key_space.leadership.is_present() || !requires_leader(request.headers()) {
             return serve(EtcdCall { endpoint: self, key_space, identity, core, caller, responder }, message);
         }
+        // The client requires a leader and none is known to be present, so the call waits for that check.
         let (endpoint, core) = (Arc::clone(self), core.clone());
         let message = Bytes::copy_from_slice(&message);
         task::spawn_local(async move {
@@ -136,6 +137,7 @@ impl EtcdCall<'_> {
             Err(report) => return self.refuse(report),
         }
         self.submit(Request::Edit { collection, edit }, move |reply, key_space, responder| {
+            // A read-only transaction that is too large for one step of the core is read in pages instead.
             if let Some((txn, endpoint, caller)) = read_only
                 && matches!(&reply, Reply::Edited(edited) if **edited == Err(StoreError::TooLarge))
             {
@@ -172,6 +174,7 @@ impl EtcdCall<'_> {
         if let Err(report) = caller.authorize_request(&page_request) {
             return self.refuse(report);
         }
+        // No slot for a page is free, so a task waits for one.
         let Some(slot) = slot else {
             let etcd = endpoint.node.serve(self.responder.account(), caller, self.key_space);
             return read_pages(etcd, identity, range, staleness, None, self.responder);

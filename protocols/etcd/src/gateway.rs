@@ -109,7 +109,7 @@ impl Methods {
 
 /// The gateway in front of the services.
 pub(super) struct JsonGateway {
-    /// Indexing the descriptors would be a large part of a node's start.
+    /// Built on first use, because indexing the descriptors would be a large part of a node's start.
     methods: LazyLock<Methods>,
     readiness: Readiness,
 }

@@ -18,8 +18,8 @@ const LIVENESS_SUMMARY_TIMEOUT: Duration = Duration::from_millis(300);
 /// A check with a path of its own.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Check {
-    /// A node may hold no replica of the collection, and a restart would not help it to reach one. So
-    /// liveness reads no key.
+    /// Passes if the event loop responds. It reads no key, because a node may hold no replica of the
+    /// collection, and a restart would not help it to reach one.
     Live,
     SerializableRead,
     LinearizableRead,

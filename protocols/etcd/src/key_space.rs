@@ -1,5 +1,7 @@
 //! Chooses the key space of a request: the listener's, else the user's, else the node's default.
 //!
+//! A listener or a user can be *bound* to a key space, which gives each tenant an etcd cluster of its own.
+//!
 //! Invariants:
 //! 1. A binding chooses, and grants nothing: the caller's permissions apply in whichever key space is chosen.
 //! 2. No part of a request names a key space, so the settings and the users bound their number.

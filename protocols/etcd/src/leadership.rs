@@ -1,9 +1,10 @@
 //! Tracks whether this node can reach the leader of a key space, which is what etcd calls "having a leader".
 //!
-//! A *probe* is a linearizable read, so it also fails when the node still receives from its peers but cannot
-//! reach them. A key space is probed only when there is doubt: a call needs to know and nothing is known, a
-//! member has changed its state, or the leader has not been heard from for a few seconds. Answered requests
-//! and the long poll of a watch hub count as hearing from it.
+//! Each key space in use has a *monitor*, the type [`Leadership`]. Its *probe* is a linearizable read, so it
+//! also fails when the node still receives from its peers but cannot reach them. A key space is probed only
+//! when there is doubt: a call needs to know and nothing is known, a member has changed its state, or the
+//! leader has not been heard from for a few seconds. Answered requests and the long poll of the node's watch
+//! hub count as hearing from the leader.
 //!
 //! Invariants:
 //! 1. Waiting is counted in ticks that pass through the event loop's queue, so a paused or overloaded node
@@ -56,9 +57,9 @@ enum LeaderState {
     /// No probe has finished yet, or the node is still joining.
     Unknown,
     Present,
-    /// No leader has responded for [`MISSING_TICKS`].
+    /// No leader has responded for [`MISSING_TICKS`]. New requests that require one are refused.
     Missing,
-    /// No leader has responded for [`LOST_TICKS`].
+    /// No leader has responded for [`LOST_TICKS`]. Open streams that require one end too.
     Lost,
     /// The node has just left the ring, and its process is expected to exit.
     Stopping,
@@ -150,6 +151,7 @@ pub(super) struct Leadership {
     revision: AtomicU64,
     /// The leader has answered a request since the last check.
     was_heard: AtomicBool,
+    /// A call has asked for this monitor since the last test for its removal.
     was_used: AtomicBool,
     hub: Mutex<Weak<WatchHub>>,
     probe_wanted: Notify,
@@ -316,7 +318,8 @@ impl Leadership {
         }
     }
 
-    /// Waits for [`TICK`] and one round trip, since a failover and the read after it take several.
+    /// Waits for [`TICK`] and one round trip to the replicas, since a failover and the read after it take
+    /// several round trips.
     async fn tick(&self) {
         sleep(TICK).await;
         // If the node has stopped, the probe says so.

@@ -28,6 +28,7 @@ impl Etcd {
         let (revision, ttl) = renewed.map_err(to_status)?;
         self.leadership.heard(revision);
         let header = self.header(revision).await?;
+        // As in etcd, the TTL 0 says that the lease does not exist.
         Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }
 
@@ -95,6 +96,7 @@ impl Lease for Etcd {
         let queried = self.collections().lease(&self.collection, LeaseId(id), keys).await;
         let (revision, view) = queried.map_err(to_status)?;
         let header = self.header(revision).await?;
+        // As in etcd, the TTL -1 says that the lease does not exist.
         let mut answer = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
         if let Some(lease) = view {
             answer.ttl = to_i64(lease.remaining_ms / 1000);

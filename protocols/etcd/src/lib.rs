@@ -1,6 +1,11 @@
 //! The etcd v3 API, served from collections of the ring. Each collection behaves like an etcd cluster of its
 //! own.
 //!
+//! `port` attaches the API to the client port, and `endpoint` authenticates a request and chooses its key
+//! space. It then passes the request to an `Etcd`, which implements all services. `fast_path` and
+//! `keep_alive` answer the most frequent calls on the connection's thread instead, and `gateway` translates
+//! JSON.
+//!
 //! Invariants:
 //! 1. Errors have etcd's texts and codes, because clients match on them.
 //! 2. Each response carries the revision at which it was read. A write carries the revision that it created.
@@ -162,6 +167,7 @@ impl Etcd {
         self.identity.get_or_try_init(fetch).await.copied()
     }
 
+    /// The header of a response. Calls that read no keys pass the revision 0.
     async fn header(&self, revision: u64) -> Result<Option<ResponseHeader>, Status> {
         Ok(Some(self.identity().await?.header(revision)))
     }

@@ -21,6 +21,7 @@ pub(super) fn request_check(account: Account, operations_max: usize) -> RequestC
 /// Checks the number of operations in the request of the method at `path`, and holds the memory that decoding
 /// it takes.
 pub fn admit(account: &Account, path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
+    // A message this small cannot take much memory, and its operations are counted after decoding.
     if message.len() < SCANNED_BYTES_MIN {
         return Ok(());
     }

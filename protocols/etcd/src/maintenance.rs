@@ -79,8 +79,8 @@ impl Etcd {
         Some(CollectionSummary { revision: queried.revision, ..*summary })
     }
 
-    /// The node that leads the collection. Without a summary, a node that has no replica names the live
-    /// replica that is preferred as the leader.
+    /// The ID of the node that leads the collection, or 0. Without a summary, a node that has no replica
+    /// names the live replica that is preferred as the leader.
     async fn leader(&self, summary: Option<&CollectionSummary>) -> Result<u64, Status> {
         if let Some(leader) = summary.and_then(|summary| summary.leader) {
             return Ok(leader.id.0);
@@ -121,9 +121,9 @@ impl Etcd {
         stale.ok().and_then(Result::ok).max(self.leadership.last_revision())
     }
 
-    /// A NOSPACE alarm for each member whose memory is full; in a bound key space, only for those that hold
-    /// it. A full disk raises one only if the collection's members with space are no quorum, since writes go
-    /// on until then. A key space at its quota raises one for its leader.
+    /// etcd's NOSPACE alarms. Each member whose memory is full has one, but a bound key space shows only the
+    /// members that hold it. A full disk raises an alarm only if the collection's members with space are no
+    /// quorum, since writes go on until then. A key space at its quota raises one for its leader.
     pub(super) async fn alarms(
         &self,
         summary: Option<&CollectionSummary>,
@@ -162,6 +162,7 @@ impl Etcd {
         Ok(sizes.map(|bytes| to_i64(bytes.max(1))))
     }
 
+    /// Sends the keys as lines of JSON, padded to whole blocks, and then their SHA-256.
     async fn snapshot_into(self, chunks: &SnapshotSender) -> Result<(), Status> {
         let (mut dump, mut sum, mut length) = (Dump::pinned(self.clone()).await?, Sha256::new(), 0);
         let header = self.header(0).await?;

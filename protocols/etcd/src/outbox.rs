@@ -1,8 +1,10 @@
-//! The send queue of one watch stream.
+//! The send queue of one watch stream. The stream's task and the watch hub fill it, and the response body
+//! drains it.
 //!
 //! Invariants:
 //! 1. Messages are sent in FIFO order, and the final status after all of them.
-//! 2. Queued bytes are bounded. Events carry their own grants, and the queue pays for the rest.
+//! 2. Queued bytes are bounded. Events arrive with a *grant*, which counts them towards the node's memory.
+//!    The queue holds a grant for the rest.
 //! 3. Large events are shared, not copied, however many clients receive them.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -23,7 +25,8 @@ use tonic::Status;
 
 /// A stream with this much queued accepts no further revision.
 const STREAM_BYTES_MAX: usize = 1 << 20;
-/// What every stream pays for covers this many messages, and a frame of up to [`COPIED_BYTES_MAX`].
+/// The memory that every stream holds anyway covers this many messages, and a frame of up to
+/// [`COPIED_BYTES_MAX`].
 const PREPAID_MESSAGES: usize = 8;
 /// Encoded events above this size are shared instead of copied.
 const COPIED_BYTES_MAX: usize = 4 << 10;
@@ -47,13 +50,16 @@ impl QueuedResponse {
 struct OutboxState {
     messages: VecDeque<QueuedResponse>,
     bytes: usize,
-    /// Pays for `messages` while there are many.
+    /// The memory of `messages`, from when they exceed [`PREPAID_MESSAGES`] until the queue is empty.
     grant: Option<Grant>,
+    /// The node's budget had no room for the grant, so the queue counts as full.
     is_over_budget: bool,
     /// The events of a message whose head has already been sent.
     pending_events: Bytes,
-    /// The revision being offered, and whether there was space for it.
+    /// The revision being offered, and whether there was space for it. All watchers of the stream get the
+    /// same answer for one revision.
     revision: (u64, bool),
+    /// The final status, until it is sent.
     end: Option<Status>,
     /// The stream has ended, or the client has disconnected.
     is_closed: bool,

@@ -1,4 +1,5 @@
 //! How etcd's locks and elections wait in a [`WaitQueue`]: a call that is canceled or fails leaves the queue.
+//! An *entry* of the queue is a key with the caller's lease, and the oldest entry owns the lock or leads.
 
 use super::Etcd;
 use super::errors::{over_budget, to_status};

@@ -24,9 +24,10 @@ pub(super) fn framed_range(header: ResponseHeader, ranged: &RangeResult) -> Byte
     encode(header, ranged, 0, BytesMut::extend_from_slice).freeze()
 }
 
-/// The same in three buffers, of which the second is the stored value, if the range has one item with a
-/// string or bytes.
+/// Like [`framed_range`], in three buffers, of which the second is the stored value and not a copy. `None`
+/// unless the range has exactly one item, with a string or bytes.
 pub(super) fn framed_shared(header: ResponseHeader, ranged: &RangeResult) -> Option<[Bytes; 3]> {
+    // A stored value starts with one byte for its type.
     let content = encoding_of(only_plain_value(&ranged.items)?).slice(1..);
     let mut head_bytes = 0;
     let mut rest = encode(header, ranged, content.len(), |buffer, _| head_bytes = buffer.len());
@@ -98,8 +99,8 @@ impl<'a> BorrowedKeyValue<'a> {
         BorrowedKeyValue { wire_bytes, ..kv }
     }
 
-    /// The fields of `mvccpb.KeyValue` in order, each as a varint and the bytes after it. One whose varint is
-    /// 0 is not sent.
+    /// The fields of `mvccpb.KeyValue` in the order of their numbers, each as a varint and the bytes after
+    /// it. For the key and the value, the varint is the length. A field whose varint is 0 is not sent.
     fn fields(&self) -> [(u64, &[u8]); 6] {
         let CollectionItem { key, create_revision, mod_revision, version, lease, .. } = self.item;
         [

@@ -33,8 +33,8 @@ struct Chunks {
 impl Chunks {
     async fn next(&mut self) -> Result<RangeStreamResponse, Status> {
         let (mut kvs, mut grant) = (Vec::new(), self.etcd.api.account().grant(Class::Responses));
-        // The keys that reach the limit wait for the count, because clients expect keys in a response with
-        // `more`.
+        // The chunk whose keys reach the limit is held back until the remaining keys are counted. It is then
+        // the last one, and clients expect keys in a response with `more`.
         while (kvs.is_empty() || self.pages.only_counts())
             && let Some(page) = self.pages.next().await?
         {

@@ -24,8 +24,8 @@ use tonic::Status;
 /// of the request.
 const TYPED_OPERAND_BYTES_MAX: usize = 256 << 10;
 
-/// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it
-/// stays with one member, so these prefer a current answer.
+/// The staleness of the reads that etcd serves from a member's own state. In etcd, a client reads its own
+/// writes as long as it stays with one member, so these reads prefer a current answer.
 pub(super) const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
 
 /// How stale the response to a range may be.
@@ -130,7 +130,8 @@ fn op(op: &RequestOp, operations_max: usize) -> Result<Op, Status> {
     }
 }
 
-/// A range returns a typed value as JSON, so that text must equal the value.
+/// The operand of a comparison of values. Other APIs can store typed values, such as numbers, which a range
+/// returns as JSON. The text `42` must therefore equal both that string and that number.
 fn value_operand(bytes: &Bytes) -> CompareOperand {
     let text = value(bytes);
     let json = text.as_str().filter(|json| json.len() <= TYPED_OPERAND_BYTES_MAX && !json.starts_with('"'));

@@ -1,8 +1,9 @@
 //! `etcdserverpb.Watch`.
 //!
-//! Each stream has one task, which handles its requests and reads history for watchers that are behind.
-//! Watchers that keep up need no task: the collection's hub puts their events into the stream's outbox. A
-//! slow client fills its own outbox and blocks no other client. Its watchers fall behind and catch up from
+//! A stream has many *watchers*, each of one range. The collection's *hub* is the node's one subscription to
+//! its changes. Each stream has one task, which handles its requests and reads history for watchers that are
+//! behind. Watchers that keep up need no task: the hub puts their events into the stream's outbox. A slow
+//! client fills its own outbox and blocks no other client. Its watchers fall behind and catch up from
 //! history.
 //!
 //! Invariants:
@@ -66,7 +67,8 @@ const NO_WATCHER: i64 = -1;
 struct WatchClient {
     etcd: Etcd,
     outbox: Arc<Outbox>,
-    /// Watchers that have fallen behind, each with the revision up to which it has everything.
+    /// Watchers that the hub has just dropped, each with the revision up to which it has everything. The
+    /// stream's task moves them to `behind`.
     fallen_behind: Mutex<Vec<(i64, u64)>>,
 }
 
@@ -84,7 +86,8 @@ struct Watcher {
     wants_progress: bool,
 }
 
-/// The encoded events of one revision, keyed by their indexes and by whether they include previous values.
+/// The encoded events of one revision, keyed by the positions of the selected events and by whether they
+/// include previous values.
 #[derive(Clone, Default)]
 struct EncodedEvents(BTreeMap<(Vec<usize>, bool), (Bytes, SharedGrant)>);
 
@@ -203,8 +206,10 @@ struct WatchStreamTask {
     watchers: BTreeMap<i64, WatcherState>,
     /// The watchers that must catch up from history.
     behind: BTreeSet<i64>,
+    /// The watchers that were created without a leader, and are not in `watchers` yet.
     waiting: BTreeMap<i64, WaitingWatcher>,
-    /// Began after the last of the waiting watchers was created, so its revision is current for all of them.
+    /// The attempts to subscribe for the waiting watchers. They began after the last of those was created, so
+    /// the resulting revision is current for all of them.
     subscribing: Option<Subscribing>,
     id_next: i64,
     /// Whether any watcher has asked for progress notifications.
@@ -365,8 +370,8 @@ impl WatchStreamTask {
             self.start(watcher, (from > 0).then_some(from), memory, &subscription);
             return Ok(());
         }
-        // Without any revision to start from, the watcher could miss events. Its client tries another
-        // endpoint.
+        // The node has no leader, so the watcher waits for one. Without any revision to start from it could
+        // miss events, so its client then has to try another endpoint.
         let known = etcd.revision_without_leader().await.or((from > 0).then_some(1));
         let known = known.ok_or_else(|| Status::unavailable(TIMED_OUT))?;
         self.send(WatchResponse { created: true, ..watcher.response(known) });
@@ -380,7 +385,8 @@ impl WatchStreamTask {
     fn start(&mut self, watcher: Arc<Watcher>, from: Option<u64>, memory: Grant, (hub, now): &Subscription) {
         self.client.etcd.leadership.listen_to(hub);
         let Some(cursor) = WatchCursor::new(Arc::clone(hub), *now, from) else {
-            // Clients respond to a compaction by listing again.
+            // The start is so far ahead that it is from an earlier ring. Clients respond to a compaction by
+            // listing again.
             let compact_revision = to_i64(*now);
             return self.send(WatchResponse { canceled: true, compact_revision, ..watcher.response(0) });
         };
@@ -449,6 +455,7 @@ impl WatchStreamTask {
         read: Result<WatchBatch, CollectionError>,
     ) -> Result<(), Status> {
         self.lagging().try_for_each(|watched| watched.watcher.check_permission())?;
+        // A watcher that is further behind than the read would miss the revisions in between.
         let lacks = |w: &WatcherState| w.cursor.after() >= read_after;
         match read {
             Ok(WatchBatch { revisions, up_to }) => {

@@ -1,4 +1,4 @@
-//! `kvnode.v1.Documents/WatchChanges`.
+//! `kvnode.v1.Documents/WatchChanges`: the watch of every change, whose events come from a rule's history.
 
 use crate::documents::{count, malformed};
 use crate::encoded_stream::{self, Encoded};
@@ -22,8 +22,9 @@ use tonic::Status;
 /// An interval is lengthened by this fraction, which covers a client whose clock runs faster.
 const DRIFT_DIVISOR: u32 = 1000;
 
-/// Measures the intervals between the responses of a stream. If their sum fell behind the client's clock, the
-/// client would report a lag that it does not have.
+/// Measures the intervals between the responses of a stream. The client adds them up to learn how long a
+/// response has waited in buffers. If their sum fell behind its clock, it would report a lag that it does not
+/// have.
 struct Intervals(Instant, SystemTime);
 
 impl Intervals {
@@ -42,7 +43,8 @@ impl Intervals {
     }
 }
 
-/// A batch, with the patches that replace its position.
+/// A batch, with the patches that turn the previous position token into its own. `None` sends the whole
+/// token.
 type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
 
 fn event_to_wire(delivered: DeliveredEvent, is_partial: bool, form: ValueForm) -> v1::ChangeEvent {
@@ -60,6 +62,7 @@ fn event_to_wire(delivered: DeliveredEvent, is_partial: bool, form: ValueForm) -
     if let Some(cause) = delivered.is_unmatched.then_some(Cause::Filter).or(other_cause) {
         wire.set_cause(cause);
     }
+    // If `name` is that of a collection, it moves from the field `key` to `collection`.
     if let Some(item) = item {
         wire.collection = core::mem::replace(&mut wire.key, text(&item));
     } else if matches!(kind, EventKind::Gap | EventKind::Restored | EventKind::Deleted) {

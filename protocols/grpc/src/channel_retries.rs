@@ -47,7 +47,8 @@ pub(crate) fn refusal_without_id() -> Status {
     status
 }
 
-/// The error of a repeated commit with an id. A node's state or load says nothing about the earlier attempts.
+/// The error of a repeated commit with an id. An error about this node's state or load becomes an unknown
+/// outcome, because it says nothing about the earlier attempts.
 pub(crate) fn error_of_repetition(status: Status) -> Status {
     if !matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) {
         return status;

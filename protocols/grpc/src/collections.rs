@@ -399,6 +399,7 @@ impl GrpcApi {
                         Ok(selected) => selected,
                         Err(error) => return error,
                     };
+                    // A revision without a match is sent only now and then, to report progress.
                     if revision.events.is_empty() && sent_at.elapsed() < PROGRESS_INTERVAL {
                         continue;
                     }
@@ -408,7 +409,8 @@ impl GrpcApi {
                 let bytes = revision.wire_bytes();
                 let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
                 if number == count {
-                    // Otherwise the largest value would need its memory twice.
+                    // The watch still refers to the batch, whose largest value would otherwise be in memory
+                    // twice.
                     watch.release_batch();
                 }
                 let form = self.value_form();

@@ -1,11 +1,12 @@
 //! `Kv.Combine`: concurrent calls that share one request, and whose results are sent as they become ready.
 //!
 //! It serves the clients of the JSON routes, which cannot use `kvnode.v1.Calls`.
+//! The node may *decline* a get whose value is too large, and the client then sends that get on its own.
 //!
 //! Invariants:
 //! 1. Each call is authorized, submitted and answered on its own, so it waits for no other.
 //! 2. An error for the whole request is sent only before any call is submitted.
-//! 3. Only a get is declined, because the client sends a declined call again.
+//! 3. Only a get is declined, because it is the only call that is safe to send again.
 
 use crate::encoded_stream::{self, Encoded};
 use crate::kv::Finisher;
@@ -32,7 +33,7 @@ use tokio::sync::mpsc;
 use tokio_stream::Empty;
 use tonic::{Request, Status};
 
-/// The state of a call that waits, here and in the core.
+/// The memory for the state of a call that waits, here and in the core.
 const CALL_BYTES: usize = 1536;
 /// What a call in a collection adds to that.
 const ITEM_BYTES: usize = 4096;
@@ -90,6 +91,7 @@ impl Answers {
             self.reserve(uint32::encoded_len(DECLINED_FIELD, &index));
             return uint32::encode(DECLINED_FIELD, &index, &mut self.response);
         }
+        // A write cannot be declined, so its result leaves out a large value.
         if reply_bytes(&reply) > VALUE_BYTES_MAX
             && let Reply::Changed { value, .. } = &mut reply
         {
@@ -137,7 +139,7 @@ impl Answers {
         self.calls_grant.force(self.unanswered_bytes);
         if message.len() < Class::Responses.free_bytes() / 2 {
             // The budget does not count so small a buffer, and several can wait for a client that does not
-            // read.
+            // read. So the message is copied into a buffer of its exact size.
             message = BytesMut::from(&message[..]);
             grant.force(0);
         }

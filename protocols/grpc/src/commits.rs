@@ -1,4 +1,7 @@
-//! `kvnode.v1.Transactions.Commit` and `Point`.
+//! `kvnode.v1.Transactions.Commit` and `Point` (`docs/design/commits.md`).
+//!
+//! A commit may use plain keys and one collection. For the collection it has either `reads` and an `edit`, or
+//! *items*: operations of the kind `item`, from which this node builds the edit.
 //!
 //! Invariant: a commit gets a response only if the core's outcome holds for all of its sendings. Anything
 //! else is an error status.
@@ -42,14 +45,16 @@ pub(crate) struct CommitFinisher {
     first_plain_key: Option<Key>,
     /// Only a client that has named a point knows what the next one is for.
     wants_point: bool,
-    /// The age of its reservations, with which the next attempt keeps its place.
+    /// The time at which the transaction began. A conflict returns it, so that the next run keeps its place
+    /// among the reservations.
     place: Option<u64>,
+    /// Only a commit with items has one.
     items: Option<Box<ItemFinisher>>,
 }
 
 /// What builds the results of a commit's operations in its collection.
 struct ItemFinisher {
-    /// For each operation of either kind, whether it is in the collection.
+    /// For each operation in the request's order, whether it is in the collection or on a plain key.
     order: Vec<bool>,
     finishers: Vec<Finisher>,
     replies: Result<ItemReplies, ItemFailure>,
@@ -175,7 +180,7 @@ impl GrpcApi {
         Ok((request, finisher))
     }
 
-    /// Takes what a commit has of a collection.
+    /// Takes the guards, reads and edit of the collection out of a commit. `None` if it has none of them.
     fn collection_part(&self, r: &mut CommitRequest) -> Result<Option<CollectionPart>, ApiError> {
         if r.reads.is_empty() && r.edit.is_none() && r.holding.is_empty() {
             return Ok(None);
@@ -252,6 +257,7 @@ impl CommitFinisher {
         {
             denial.metadata.insert("place".to_owned(), place.to_string());
         }
+        // A commit with items has results only if it was applied, and none of them was lost.
         let results = match items {
             Some(items) if denial.is_none() => {
                 items.into_results(batch.results, done.edited.as_ref()).unwrap_or_default()

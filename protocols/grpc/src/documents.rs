@@ -231,7 +231,8 @@ impl GrpcApi {
         loop {
             let mut rest = &batch.events.states[..];
             let mut bytes: usize = rest.iter().map(event_bytes).sum();
-            // A page of the listing is smaller than this, so these are changes.
+            // A batch that is too large sends its last events ahead, one at a time and without a position. It
+            // never is a page of the listing, because those are smaller.
             while let [first @ .., last] = rest
                 && !first.is_empty()
                 && bytes > RESPONSE_BYTES_MAX

@@ -1,5 +1,8 @@
 //! A response stream whose messages bypass tonic's encoder, which would keep a buffer of the longest one
 //! until the stream ends.
+//!
+//! The method returns an empty stream to the generated server, with the real body in an extension of the
+//! response. [`install`] then swaps the two.
 
 use crate::GrpcApi;
 use bytes::Bytes;
@@ -80,8 +83,8 @@ pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
     response(stream)
 }
 
-/// Watchers that wake together each encode their own copy of an event, so they take turns. The grant is empty
-/// if none has come.
+/// Waits a while for the memory of a response. Watchers that wake together each encode their own copy of an
+/// event, so they take turns. The grant is empty if the memory has not come, and [`encode`] then tries again.
 pub(crate) async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
     let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
     while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {

@@ -87,7 +87,7 @@ impl GrpcService {
 
 struct GrpcEndpoint {
     api: GrpcApi,
-    /// The same for the calls that ask for stored values.
+    /// Like `api`, for the calls that ask for values in their stored encoding.
     api_for_stored: GrpcApi,
     services: Vec<GrpcService>,
     json: LazyLock<JsonMethods>,
@@ -115,7 +115,8 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let probe = Route { from_public: FromPublic::Probe, ..public };
     let cluster = Route { needs_auth: true, ..public };
     let data = Route { draining: Draining::Move, ..cluster };
-    // A retried commit may already have been applied, so it must not be rejected unread.
+    // A retried commit may already have been applied, so a connection over the limit must not reject it
+    // unread.
     let transactions = Route { refuses_over_limit_itself: true, ..data };
     let max = setup.api.info().message_bytes_max();
     let services = vec![
@@ -215,7 +216,7 @@ impl Protocol for GrpcEndpoint {
         if methods::properties(grpc_path).effect == Effect::Read {
             api.account().expect_read();
         }
-        // A JSON call builds no trees, but its text takes over the memory that is held for them.
+        // A JSON call builds no protobuf trees of its values, but its text takes over the memory for them.
         api.account().expect_value_trees();
         if request.uri().path().starts_with(json::PREFIX) {
             return self.call_json(GrpcApi(api, ValueForm::Stored), request);

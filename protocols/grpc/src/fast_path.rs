@@ -71,8 +71,11 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
     })
 }
 
-/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors
-/// differ, of a range, which ends when its client leaves, or of the registry, whose edits start tasks.
+/// Whether a message needs the general path. That holds for:
+/// - a large message
+/// - a repeated commit, whose errors differ
+/// - a read of a range, which has to end when its client leaves
+/// - a call in the registry, whose edits start tasks
 pub(crate) fn declines(path: &str, is_repeated: bool, message: &[u8]) -> bool {
     let is_registry = |name: &str| !name.is_empty() && needs_admission(&Key::new(name.as_bytes()));
     match path {
@@ -136,7 +139,7 @@ pub(crate) struct KvCall<'a> {
 }
 
 impl GrpcApi {
-    /// Authenticates a call that has a request of its own, and serves it.
+    /// Authenticates and serves a call that has an HTTP/2 request of its own, and does not share a stream.
     pub(crate) fn serve_single(&self, call: FastCall<'_, Bytes>) {
         let FastCall { core, request, body: message, responder } = call;
         let caller = self.info().access.authenticate(request.headers(), request.extensions());
@@ -356,11 +359,11 @@ struct PendingBatch {
     waiting: usize,
     /// The length of all values that were read.
     value_bytes: usize,
-    /// Counts them until the response is built.
+    /// The memory for those values, until the response is built.
     grant: Grant,
-    /// The length of those that are neither strings nor bytes.
+    /// The length of the values that are neither strings nor bytes, which cost more to convert.
     nested_bytes: usize,
-    /// None once it is answered.
+    /// `None` once the batch is answered.
     responder: Option<Responder>,
 }
 

@@ -18,6 +18,7 @@ const TYPE_BYTES: usize = 1;
 /// A framed `GetResponse` in three buffers, of which the second is the stored value. `tail` has its other
 /// fields. Returns `None` if the value has to be converted.
 pub(super) fn encode_shared(value: &Value, form: ValueForm, tail: &GetResponse) -> Option<[Bytes; 3]> {
+    // `kind` is the number of the field of `Value`: `string_value`, `bytes_value` or `encoded_value`.
     let (kind, start) = match value.type_name() {
         "string" => (1, TYPE_BYTES),
         "bytes" => (2, TYPE_BYTES),
@@ -38,7 +39,8 @@ pub(super) fn encode_shared(value: &Value, form: ValueForm, tail: &GetResponse) 
     Some([head.freeze(), content, tail.into()])
 }
 
-/// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
+/// A framed `GetResponse` with a copy of any value. `reserve` gets its length before it is allocated, and may
+/// refuse it.
 pub(super) fn encode_copied<E>(
     value: &Value,
     form: ValueForm,

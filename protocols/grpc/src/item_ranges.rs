@@ -23,7 +23,7 @@ use telemetry::traces::TraceParent;
 const RANGES_MAX: usize = 16;
 
 impl GrpcApi {
-    /// Takes the operations that read ranges off the end of a call's.
+    /// Removes the operations that read ranges from the end of a call's operations, and converts them.
     pub(crate) fn take_ranges(
         &self,
         collection: Option<&Key>,
@@ -62,7 +62,7 @@ impl GrpcApi {
         })
     }
 
-    /// Serves a call for which `lists_or_forgets` holds.
+    /// Serves a call of `Execute` on plain keys that lists ranges, or whose log is to lose its writes.
     pub(crate) async fn execute_with_ranges(
         &self,
         parent: Option<TraceParent>,

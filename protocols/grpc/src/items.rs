@@ -1,4 +1,8 @@
 //! The operations of the kind `item`, singly and in `kvnode.v1.Transactions.Execute` and `Commit`.
+//!
+//! An *item* is here an operation on a key of a collection. It wraps an operation as for a plain key, and has
+//! the same results. The *item log* is the transaction log of the collection's keys, and travels as the first
+//! item of a call.
 
 use super::collections::collection_key;
 use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
@@ -77,8 +81,8 @@ pub(crate) fn take_item(operation: &mut v1::Operation) -> Result<Option<v1::Item
 }
 
 impl GrpcApi {
-    /// Takes the operations of the kind `item` out of a call's. Also returns, for each that has a result,
-    /// whether it is one.
+    /// Removes the items from a call's operations. Also returns, for each operation of either kind that has a
+    /// result, whether it is an item. A check and the item log have no result.
     pub(crate) fn take_items(
         &self,
         operations: &mut Vec<v1::Operation>,
@@ -103,6 +107,7 @@ impl GrpcApi {
                 && let Some(operation) = &item.operation
                 && let Some((key, version)) = self.check_of(operation)?
             {
+                // A check at the start of a commit's items counts as a read of that version.
                 if *call.log.keys.entry(key.clone()).or_default().read.get_or_insert(version) != version {
                     return Err(two_versions(&key));
                 }
@@ -193,6 +198,7 @@ impl GrpcApi {
         })
     }
 
+    /// Serves a call of `Execute` that commits in a collection. That is how a client sends a single item.
     async fn apply_only_item(
         &self,
         name: &Key,
@@ -235,7 +241,7 @@ impl GrpcApi {
         Ok(AppliedItem { key, is_get, revision, finisher, reply })
     }
 
-    /// Applies one operation: of the kind `item` in a collection, or with an empty name to a plain key.
+    /// Applies one operation: an item in `collection`, or an operation on a plain key if that is empty.
     pub(crate) async fn apply_operation(
         &self,
         parent: Option<TraceParent>,
@@ -249,7 +255,7 @@ impl GrpcApi {
         }
         let item = take_item(&mut operation)?.ok_or_else(|| invalid_item("it is not of the kind 'item'"))?;
         let name = collection_key(collection)?;
-        // Boxed, because the operations on plain keys would otherwise have its size.
+        // Boxed, because the future of an operation on a plain key would otherwise be as large.
         let applied = Box::pin(self.apply_item_operation(&name, item)).await?;
         Ok((applied.finisher, applied.reply))
     }

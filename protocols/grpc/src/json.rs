@@ -129,7 +129,8 @@ impl JsonMethod {
         message_bytes_max: usize,
     ) -> Response<Body> {
         let (mut head, mut body) = request.into_parts();
-        // A link on another site passes the CSRF check, and the router does not authenticate OPTIONS.
+        // Only POST is safe: a link on another site passes the CSRF check, and the router does not
+        // authenticate OPTIONS.
         if head.method != Method::POST {
             let (cause, fix) =
                 ("every call is a POST with a JSON body", "use POST, as curl does with -d '{}'");
@@ -184,7 +185,7 @@ impl JsonMethod {
         Ok(message.freeze())
     }
 
-    /// The error for a body that is too large to parse.
+    /// The error for a body that does not fit into memory. For a repeated commit, it is an unknown outcome.
     fn refusal(&self, body: &[u8], report: Diagnostic) -> ApiError {
         #[derive(serde::Deserialize)]
         struct RetryFlag {

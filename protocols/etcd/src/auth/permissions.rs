@@ -12,7 +12,7 @@ use store::Key;
 use store::collection::{KeyRange, RangeEnd};
 use tonic::Status;
 
-/// As a key, the lowest that etcd has. As the end of a range, no end.
+/// etcd's byte for an open bound. As a key it is the lowest one, and as the end of a range it means no end.
 const OPEN: &[u8] = b"\0";
 
 /// The keys that a permission names.
@@ -60,6 +60,7 @@ pub(super) fn to_permission(key_space: &str, grant: &Grant) -> Option<Permission
     } else {
         grant.keys()?
     };
+    // A grant without a collection is for plain keys. It covers collections only if it is for all keys.
     let span = match collection {
         Some(name) => (name == key_space).then_some(span)?,
         None => (span == KeyRange::all()).then_some(span)?,
