@@ -52,7 +52,7 @@ pub struct ChangeEvent {
 pub struct ChangeBatch {
     /// The changes, in order.
     pub events: Vec<ChangeEvent>,
-    /// Whether more of the initial values follow; see [`WatchChanges::with_values`].
+    /// Whether more of the initial values follow; see `WatchChanges::with_values`.
     pub is_listing: bool,
     /// The number of partitions that the node cannot reach. Their changes follow when it can.
     pub partitions_unreachable: u32,

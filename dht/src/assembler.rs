@@ -1,10 +1,12 @@
 //! Puts the events of a watch together into whole transactions, and says when a copy is consistent.
 //!
-//! An [`Assembler`] stands between one watcher and its feed. Its driver takes batches from it until one is
-//! empty, and then sends its next request and passes it the reply. It has no clock and does no IO.
+//! An [`Assembler`] stands between one watcher and its feed. The *copy* is what the watcher has built from
+//! the events. The driver takes batches from the assembler until one is empty, and then sends its next
+//! request to the feed and passes it the reply. The assembler has no clock and does no IO.
 //!
-//! For example, T moves an amount from `a` in partition 3 to `b` in partition 9. Its places are entry 35 of
-//! partition 3, which concludes it, and entry 92 of partition 9, which locks `b`:
+//! A transaction's *part* in a partition is the entry with its watched events there. For example, T moves an
+//! amount from `a` in partition 3 to `b` in partition 9. Its places are entry 35 of partition 3, which
+//! concludes it, and entry 92 of partition 9, which locks `b`:
 //!
 //! | the feed brings | T waits for |
 //! |---|---|
@@ -23,8 +25,9 @@
 //!    is too large.
 //! 3. The copy counts as consistent only when every transaction is delivered whole that had committed before
 //!    the last break of invariant 2. The start of a watch counts as such a break.
-//! 4. Its memory is bounded. Beyond one limit it keeps only the names of entries, and reads their events
-//!    again when they are due. Beyond the other it passes events on as they come, which breaks invariant 2.
+//! 4. Its memory is bounded. Beyond `event_bytes`, it drops the events of further entries and keeps only
+//!    their *names*, a partition and an index. Such an entry is *due* when it could be delivered, and is then
+//!    read again. Beyond `entry_bytes`, it passes events on as they come, which breaks invariant 2.
 //!
 //! Source: `docs/design/watches.md`, "Whole transactions".
 
@@ -94,23 +97,26 @@ enum Mode {
     Whole,
     /// This transaction is too large for one batch, and nothing else is delivered until it has ended.
     Splitting(TxId),
-    /// As the feed brings them, until no listing or entry is unfinished, and the position has reached this
-    /// entry.
+    /// As the feed brings them. This lasts while a listing or an entry is unfinished, and until the position
+    /// has reached the given entry, if there is one.
     Passing(Option<(PartitionId, Index)>),
 }
 
 /// How far the copy is from being consistent (invariant 3).
 #[derive(Debug)]
 enum Mark {
-    /// The ends of the logs have to be read.
+    /// The copy may have a part of a transaction. The next step is to read the ends of the logs.
     Cleared,
-    /// Every transaction that may be in the copy in part had taken its locks before those ends.
+    /// The ends of the logs are known. Every transaction of which the copy may have only a part had taken its
+    /// locks before those ends.
     Approaching {
         /// The ends that the watermarks have yet to reach.
         locked: BTreeMap<PartitionId, Index>,
-        /// How far the other partitions were read when their watermarks did. The delivery has to get there.
+        /// For each partition whose watermark has reached its end, how far it was read then. The delivery has
+        /// to get there.
         undelivered: BTreeMap<PartitionId, Index>,
     },
+    /// The copy is consistent between transactions.
     Set,
 }
 
@@ -182,6 +188,7 @@ impl Assembler {
         let (Some((_, rule)), Mode::Whole | Mode::Splitting(_)) = (watch.source.rule(), &self.mode) else {
             return KeyWatch { position: Some(position), ..watch.clone() };
         };
+        // Due entries are read again. In reverse order, the earliest of each partition sets its index last.
         for (partition, index) in self.due.iter().rev() {
             position.indexes[partition.index()] = index.saturating_sub(1);
         }
@@ -194,6 +201,8 @@ impl Assembler {
         }
     }
 
+    /// How many events to read in each partition, and what to wait for. While entries are due, it reads only
+    /// those. When the buffer is half full, it reads only the partitions for which a transaction waits.
     fn demand(&self) -> Demand {
         let all_held = || (0..).map(PartitionId).take(self.buffer.read.indexes.len()).map(|id| (id, 0));
         if !self.due.is_empty() {
@@ -207,7 +216,8 @@ impl Assembler {
             if is_crowded { all_held().collect() } else { self.buffer.room().collect() };
         let mut awaited = self.buffer.awaited();
         for partition in awaited.keys() {
-            // The awaited part may be far behind the events that wait for it, so each read may double those.
+            // The awaited part may lie many events ahead, so each read may double the events that the
+            // partition has in the buffer.
             let further = if is_crowded { 0 } else { self.buffer.waiting_events(*partition) };
             let room = events_max.entry(*partition).or_default();
             *room = further.max(*room).max(Demand::EVENTS_DEFAULT);
@@ -230,7 +240,7 @@ impl Assembler {
             self.passed = Some((events, position));
             return;
         } else if let Some(partition) = position.progress.keys().next() {
-            // The next entry fits no message, and so no batch either.
+            // The feed has stopped within an entry, which fits no message and so no batch either.
             let before = position.indexes.get(partition.index()).copied();
             return self.begin_passing(before.map(|index| (*partition, index.saturating_add(1))));
         }
@@ -288,11 +298,13 @@ impl Assembler {
     }
 
     fn take_whole(&mut self, batch: &mut Batch) {
-        // More becomes due only when the former entries have arrived, which bounds their memory.
+        // The bytes that may still become due. Further entries become due only when the earlier ones have
+        // arrived, which bounds their memory.
         let mut due_room = if self.due.is_empty() { self.limits.event_bytes.max(1) } else { 0 };
         let mut untried: VecDeque<PartitionId> = self.buffer.heads().collect();
-        // A partition, an index, and another partition whose first entry waits for the delivery up to there.
-        // With a hot key nearly all wait for one partition, so each delivery must wake only the next of them.
+        // `(a, index, b)` says that the first entry of partition `b` waits until `a` is delivered up to
+        // `index`. With a hot key nearly all wait for one partition, so each delivery must wake only the next
+        // of them.
         let mut followers = BTreeSet::<(PartitionId, Index, PartitionId)>::new();
         while !batch.is_full()
             && let Some(partition) = untried.pop_front()
@@ -311,7 +323,7 @@ impl Assembler {
                 && is_too_large
                 && unit.entries.len() > 1
             {
-                // The batch so far keeps its mark.
+                // A batch that has events is returned first, so that it can still count as consistent.
                 if batch.events.is_empty() {
                     self.mode = Mode::Splitting(tx);
                 }

@@ -1,4 +1,4 @@
-//! A lease that is renewed for as long as its [`Lease`] lives.
+//! A lease that is renewed for as long as its `Lease` lives.
 //!
 //! Invariants:
 //! 1. The ring does not expire the lease before [`Lease::expires_at`]. That time counts from when the last

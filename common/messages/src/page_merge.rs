@@ -1,5 +1,9 @@
 //! Merges the first keys of several partitions into one page.
 //!
+//! Each added page is a *part*. The merged page ends at the earliest bound at which a part ends, or where its
+//! budget is used up. If one part has `ant` and `fox` and ends there, and another has `bee` and `hen`, the
+//! page is `ant`, `bee`, `fox`: the first part's partitions may have further keys before `hen`.
+//!
 //! Invariant: the merged page covers, up to its end, every match that one of its parts covers.
 
 use crate::find::Found;
@@ -11,13 +15,14 @@ use store::collection::PageBudget;
 use store::key::compare_in_order;
 use store::usage::Usage;
 
-/// A page under construction. It never holds more than a quarter above its limits, and one part.
+/// A page under construction. It holds at most a quarter more than its budget, plus one part.
 #[derive(Debug)]
 pub struct PageMerge {
     /// Its span ends where the page does, and its budget is that of the page.
     scan: Scan,
     /// The parts are appended, and sorted only when they have outgrown the page.
     page: ScanPage,
+    /// What the entries of `page` take from the budget.
     bytes: u64,
     /// The usage of the folders, which are always within the budget, and what they take from it.
     folders: BTreeMap<Key, Usage>,
@@ -105,7 +110,8 @@ impl PageMerge {
         self.page.next = ends.min_by(|a, b| compare_in_order(a, b, self.scan.is_reversed));
     }
 
-    /// Sorts the entries, and drops those that others stand for, and those that do not fit.
+    /// Sorts the entries, and drops duplicates, the later keys of each folder, and the entries that do not
+    /// fit.
     fn trim(&mut self) {
         let (scan, found) = (&self.scan, &mut self.page.found);
         found.sort_by(|a, b| compare_in_order(&a.item.key, &b.item.key, scan.is_reversed));
@@ -141,6 +147,7 @@ impl PageMerge {
     /// The page, with its entries in order.
     pub fn finish(mut self) -> ScanPage {
         self.trim();
+        // This drops the folders beyond the end that `trim` may have set.
         self.add_folders(Vec::new());
         ScanPage { folders: self.folders.into_iter().collect(), ..self.page }
     }

@@ -196,7 +196,7 @@ impl SweepReply {
     }
 }
 
-/// The messages in which a reader has been asked, and so has to reply.
+/// The kind of message in which a node was asked for a scan. It has to reply in the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     /// Those of this release.
@@ -335,6 +335,7 @@ impl SweepReply {
         let SweepReply { sweep, part, partitions, page, is_unfinished } = self;
         let SweepPage { mut found, next, mut plan } = page;
         let count = if is_sent_as_count(scan) { core::mem::take(&mut plan.keys_read) } else { 0 };
+        // A reverse listing of release 0.9 has neither filtered its keys nor read their values.
         if scan.is_reversed && scan.needs_values() {
             found.iter_mut().for_each(|found| found.is_unresolved = true);
         }

@@ -1,13 +1,14 @@
 //! The one question with which many keys are read, and the page that answers it.
 //!
-//! A page ends at a bound, which lies between two keys and is written as the higher one. So the keys after a
-//! bound are those from it on or, in reverse, those below it. In the order of a field, ranks take the place
-//! of keys, both in bounds and in the entries of a page.
+//! A page ends at a bound, which lies between two keys and is written as the higher one. So the bound `m` is
+//! followed by `m` and the higher keys or, in reverse, by the keys below `m`. In the order of a field, ranks
+//! take the place of keys, both in bounds and in the entries of a page.
 //!
 //! Invariants:
 //! 1. A page covers every match up to its `next` bound: it has the key, or has counted it, or has an earlier
 //!    key of the same folder that is not unresolved.
-//! 2. A page may have more than that asks for, so its receiver folds, counts and hides keys itself too.
+//! 2. A page may have more keys than invariant 1 needs, so its receiver also groups them into folders, counts
+//!    them and hides them.
 //!
 //! Source: `docs/design/reads.md`, "Scans".
 
@@ -69,7 +70,8 @@ pub enum Shows {
 }
 
 impl Shows {
-    /// Whether pages have sums, which unlike keys can be neither cut at a bound nor merged twice.
+    /// Whether pages have sums. Unlike a list of keys, a sum cannot be shortened to a bound, and becomes
+    /// wrong if a partition is merged twice.
     pub fn has_sums(self) -> bool {
         matches!(self, Shows::Count | Shows::Usage)
     }
@@ -221,7 +223,7 @@ impl Scan {
         if self.order.is_some() { Key::new(split_rank(entry.as_bytes()).1) } else { entry }
     }
 
-    /// Whether clients must not see a key. None of them can name a plain key that is not UTF-8.
+    /// Whether clients must not see a key. No client can name a plain key that is not UTF-8.
     #[inline]
     pub fn hides(&self, key: &Key) -> bool {
         match &self.space {
@@ -352,7 +354,7 @@ pub struct ScanPage {
     pub count: u64,
     /// For [`Shows::Usage`], the folders in order. See [`ScanPage::bound_for_exact_usage`].
     pub folders: Vec<(Key, Usage)>,
-    /// The same for the keys that are in no folder.
+    /// For `Shows::Usage`, the usage of the keys that are in no folder.
     pub loose: Usage,
     /// Set if one replica has run out of time, while it searched for an order without an index. The page then
     /// covers only the keys of the span before this one.
@@ -376,8 +378,9 @@ impl ScanPage {
             + self.found.iter().map(|found| 16 + found.item.wire_bytes()).sum::<usize>()
     }
 
-    /// If some partitions may have measured keys beyond `next`, the bound at which `scan` has to end when it
-    /// is repeated.
+    /// Returns `None` if the page's usage is exact. Otherwise some partitions may have measured keys beyond
+    /// `next`, which cannot be taken out of `loose` or of a folder that `next` divides. The scan then has to
+    /// be repeated, and to end at the returned bound.
     pub fn bound_for_exact_usage(&self, scan: &Scan) -> Option<Key> {
         let next = self.next.as_ref()?;
         let divides_folder = scan.folder_of(next).is_some_and(|folder| folder != next.as_bytes());
@@ -387,7 +390,7 @@ impl ScanPage {
         {
             return None;
         }
-        // With half of the folders, those that are created meanwhile still fit.
+        // The repetition takes only half of the folders, so that those which are created meanwhile still fit.
         let middle = self.folders.get((self.folders.len() / 2).max(1));
         Some(middle.map_or(next, |(folder, _)| folder).clone())
     }

@@ -1,6 +1,10 @@
 //! What the members of a shared log exchange apart from its Paxos messages. Each is repeated until it has had
 //! its effect.
 //!
+//! A partition joins a shared log in three steps. Its leader gets an *invitation* from the log's leader, and
+//! logs `Join` in the partition's own log. Each member *reports* when it has synced that entry. The log's
+//! leader then *adopts* the partition.
+//!
 //! Source: `docs/design/shared-logs.md`.
 
 use paxos::shared::SharedTable;

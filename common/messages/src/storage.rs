@@ -145,7 +145,7 @@ pub struct RingRecord {
     pub founder_profiles: Vec<(NodeId, Profile)>,
     /// The other members, with their last known addresses.
     pub members: Vec<MemberInfo>,
-    /// The latest point that each durable peer has reported.
+    /// The latest boot mark that each durable peer has reported.
     pub peer_marks: Vec<(NodeId, BootMark)>,
     /// The index at which each former replica was removed.
     pub removed_at: Vec<(PartitionId, Index)>,
@@ -163,6 +163,6 @@ pub struct RingRecord {
 pub struct WalSpace {
     /// Whether only its preallocated space is left.
     pub is_exhausted: bool,
-    /// The end position up to which it can grow before that is so.
+    /// The position up to which the WAL can grow before it is exhausted. `None` sets no limit.
     pub position_max: Option<u64>,
 }

@@ -65,7 +65,8 @@ pub struct TxLog {
     /// Whether all reads were valid at one instant during the transaction. A read-only transaction is
     /// serialized at that instant.
     pub has_consistent_reads: bool,
-    /// What follows the released encoding.
+    /// The fields that were added after the encoding of the others was released. They are encoded separately,
+    /// after those.
     #[serde(skip)]
     pub trailer: TxLogTrailer,
 }
@@ -149,7 +150,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether it is enough to know the key's version, or that it is absent.
+    /// Whether it is enough to know the key's version, or that it is absent. Unlike `!needs_value()`, this
+    /// also holds for an unconditional delete, whose result depends only on the key's existence.
     pub fn needs_only_version(&self) -> bool {
         !self.needs_value()
             || matches!(self.change, Some(Change::Delete { condition: store::Condition::Always }))
@@ -248,8 +250,8 @@ impl TxLog {
         }
     }
 
-    /// Limits the values read before the call with these steps. A log with consistent reads keeps them, since
-    /// it cannot read them again.
+    /// Drops read values beyond `EARLIER_VALUES_BYTES_MAX`, except those of the keys of `steps`, which are
+    /// the present call's. A log with consistent reads keeps all values, since it cannot read them again.
     pub fn omit_earlier_values(&mut self, steps: &[Step]) {
         let values = self.entries.values().filter_map(|entry| entry.value.as_ref()?.as_ref());
         if self.has_consistent_reads

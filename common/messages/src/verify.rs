@@ -1,5 +1,10 @@
 //! The messages with which replicas compare their states, and the report of `kvnode verify`.
 //!
+//! A leader compares a partition slice by slice. Here a *slice* is a part of the state, and a *round* is one
+//! request for the hashes of slices. If hashes differ, the leader has the members list their items for a
+//! report. If a majority of independent replicas agrees, its *verdict* replaces the others. Otherwise the
+//! partition is disputed.
+//!
 //! Source: `docs/design/comparison.md`.
 
 use crate::partition_set::PartitionSet;

@@ -1,4 +1,5 @@
-//! Asks one name server one question, for the recursors. The caller sets the timeout.
+//! Asks one name server one question, for the queries that a node's DNS server forwards to its recursors. The
+//! caller sets the timeout.
 //!
 //! Invariants:
 //! 1. A response counts only if it comes from that server, and repeats the query's random id and its question
@@ -109,7 +110,8 @@ pub async fn read_message<G>(
     Ok(message)
 }
 
-/// It reads no record, because truncation may have cut one.
+/// The header of `response`, if that answers `query` (invariant 1). It reads no record, because truncation
+/// may have cut one.
 fn header_if_answers(query: &Message, response: &[u8]) -> Option<Header> {
     let mut decoder = BinDecoder::new(response);
     let header = Header::read(&mut decoder).ok()?;

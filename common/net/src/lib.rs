@@ -81,7 +81,7 @@ pub fn configure(stream: &TcpStream) -> io::Result<()> {
 /// Ends a connection whose data stays unacknowledged for `timeout`, even after it is closed. Only Linux can
 /// do that.
 ///
-/// The Rust client also runs where the crate `platform` does not compile.
+/// This is not in the crate `platform`, because the Rust client also runs where that does not compile.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "there is no such option"))]
 pub fn limit_retransmissions(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     #[cfg(target_os = "linux")]

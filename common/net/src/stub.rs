@@ -127,7 +127,8 @@ impl Resolver {
     async fn try_candidates(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut failure =
             io::Error::new(io::ErrorKind::NotFound, "neither /etc/hosts nor DNS has an address for the name");
-        // A silent domain ends the search list, because the next domain may have another host of that name.
+        // A timeout for one domain ends the search list, because the next domain may have another host of
+        // that name. The name is still tried as it was given.
         let mut has_list_ended = false;
         for candidate in self.candidates(host) {
             let is_from_list = candidate.trim_end_matches('.') != host.trim_end_matches('.');

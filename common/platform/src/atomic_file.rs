@@ -56,8 +56,8 @@ pub fn write(path: &Path, contents: &[u8], readers: Readers) -> io::Result<()> {
 
 /// Makes the name of a new or renamed file durable, by syncing its directory.
 pub fn sync_name(path: &Path) -> io::Result<()> {
-    // A drop box cannot be opened, and some network file systems cannot sync a directory. The file is in
-    // place all the same.
+    // A directory without read permission cannot be opened, and some network file systems cannot sync a
+    // directory. The file is in place all the same.
     let impossible = [ErrorKind::PermissionDenied, ErrorKind::InvalidInput, ErrorKind::Unsupported];
     match File::open(directory_of(path)).and_then(|directory| directory.sync_all()) {
         Err(error) if impossible.contains(&error.kind()) => Ok(()),

@@ -179,6 +179,7 @@ impl HealthCheck {
         let mut next =
             HealthCheck::parse(url.as_str()).ok().filter(|next| next.protocol == Protocol::Http)?;
         match status.as_u16() {
+            // These continue as a GET without a body.
             301..=303 if self.method != Method::HEAD => {}
             301..=303 | 307 | 308 => (next.method, next.body) = (self.method.clone(), self.body.clone()),
             _ => return None,

@@ -60,7 +60,8 @@ fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback() || ip.to_canonical().is_unspecified()
 }
 
-/// The machine whose loopback address a check names.
+/// If a check names a loopback address, the machine from which it was registered, and which that address
+/// means.
 pub fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
     let agent = definition.agent_address.filter(|ip| !ip.is_loopback())?;
     let check = HealthCheck::parse(&definition.url).ok()?;
@@ -68,7 +69,9 @@ pub fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
         .then_some(agent)
 }
 
-/// The address that the node at `own` calls for one that the check's host has resolved to.
+/// The address to call in place of `resolved`, for a process on the machine `own` and a check that was
+/// registered from the machine `agent`. A loopback address stays if those are the same machine, and otherwise
+/// becomes `agent` (invariant 2).
 fn destination(resolved: IpAddr, agent: Option<IpAddr>, own: IpAddr) -> Result<IpAddr, String> {
     let ip = match agent {
         _ if !is_loopback(resolved) => resolved,

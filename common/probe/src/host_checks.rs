@@ -1,5 +1,8 @@
 //! Runs the checks of an agent's host, each in a task of its own.
 //!
+//! The ring names the checks in its replies to the agent's heartbeats, with the states that it has stored.
+//! Each heartbeat carries the results that differ from those states.
+//!
 //! Invariants:
 //! 1. A result is part of every heartbeat until a reply shows that the ring has it, so a lost heartbeat loses
 //!    nothing.
@@ -21,8 +24,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 const THIS_HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// The most concurrent runs of critical checks, and of the others. Targets that never answer then delay no
-/// healthy ones.
+/// The most concurrent runs of critical checks, and separately of the others. Targets that never answer then
+/// delay no healthy ones.
 const RUNS_MAX: usize = 256;
 /// The most concurrent scripts of each of those groups.
 const SCRIPTS_MAX: usize = 16;
@@ -49,18 +52,21 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The version of the last reply, or 0 to have the ring send all checks.
     version: u64,
-    /// It is separate from the version, which the reply to an earlier heartbeat may still set.
+    /// Whether the next heartbeat sends version 0. Setting `version` itself would not do, because the reply
+    /// to an earlier heartbeat may still overwrite that.
     needs_refresh: bool,
     running: BTreeMap<String, Running>,
 }
 
 #[derive(Debug)]
 struct Running {
-    /// As the ring has it.
+    /// The check, with the state that the ring has stored.
     check: HostCheck,
     changed_at: Instant,
     result: watch::Receiver<Option<(Status, String)>>,
+    /// `None` for a check that has a refusal, and so is not run.
     task: Option<JoinHandle<()>>,
 }
 
@@ -84,6 +90,8 @@ impl Running {
             && old.refusal == new.refusal
     }
 
+    /// The latest result, if the ring should learn of it: the state differs, the ring has no result yet, or
+    /// the check has been failing with another output. A check with revision 0 exists only at the agent.
     fn unreported(&self) -> Option<CheckResult> {
         let ((status, output), known) = (self.result.borrow().clone()?, &self.check);
         if known.revision == 0 {

@@ -40,6 +40,7 @@ impl Drop for Group {
         // These fail if the processes have ended.
         let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
         let _ = child.kill();
+        // The child has to be reaped, but waiting here would block the runtime.
         if matches!(child.try_wait(), Ok(None)) {
             let _ = std::thread::Builder::new().spawn(move || child.wait());
         }

@@ -16,6 +16,7 @@ pub struct Streak {
 
 impl Streak {
     /// Counts the result of a check in the state `current`. Returns its new state, if a threshold is reached.
+    /// As in Consul, a warning counts as a success.
     pub fn record(&mut self, result: Status, current: Status, thresholds: ProbeThresholds) -> Option<Status> {
         if result != Status::Critical {
             *self = Streak { successes: self.successes + 1, failures: 0 };

@@ -10,7 +10,8 @@ use errors::text::trimmed;
 use tls::line::{CREDENTIAL, SECRET};
 use tls::{CertificateDer, SecretCertificates};
 
-/// A rotation needs two. Each makes credentials about 600 bytes longer, and etcd's login accepts 4 KiB.
+/// A rotation needs two secrets. Each makes credentials about 600 bytes longer, and etcd's login accepts 4
+/// KiB.
 const SECRETS_MAX: usize = 6;
 
 /// A line, with the comments above it.

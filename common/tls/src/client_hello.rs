@@ -25,6 +25,7 @@ pub async fn may_be_member(socket: &TcpStream) -> io::Result<bool> {
     acceptor.read_tls(&mut &received[..count])?;
     let accepted = match acceptor.accept() {
         Ok(Some(accepted)) => accepted,
+        // The hello has not arrived completely, which leaves the doubt.
         Ok(None) => return Ok(true),
         Err(_) => return Ok(false),
     };

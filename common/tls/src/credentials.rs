@@ -1,4 +1,7 @@
 //! Loaded certificates and keys, and the rustls configurations built from them.
+//!
+//! CAs and certificates come from PEM files, from the ring's secret, or from both. The `to_` methods make the
+//! configurations for outgoing connections, and the `for_` methods those for incoming ones.
 
 use crate::Error;
 use crate::certificate::Certificate;
@@ -33,7 +36,9 @@ pub struct Credentials {
     trusted: Arc<[String]>,
     /// The certificate from the files.
     own: Option<Identity>,
+    /// The certificate that this process has issued to itself from the ring's secret.
     of_secret: Option<Identity>,
+    /// See `Credentials::with_public`.
     public: Option<Identity>,
     expiry: Expiry,
 }
@@ -57,10 +62,10 @@ pub struct PeerChain {
 /// When the certificates on which a process depends expire, in Unix seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expiry {
-    /// The first of its own certificate and the intermediate ones that it presents.
+    /// The earliest expiry among its own certificate and the intermediate ones that it presents.
     pub own_s: Option<i64>,
-    /// The trusted CA that issued them. If that CA was renewed under its name, the last of its certificates
-    /// counts.
+    /// The expiry of the trusted CA that issued them. If that CA was renewed under its name, the last of its
+    /// certificates counts.
     pub authority_s: Option<i64>,
 }
 

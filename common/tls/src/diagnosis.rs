@@ -67,6 +67,8 @@ pub(crate) fn diagnose(
         return Error::AuthorityKeyMismatch { description, issuer };
     }
     let mut error = from_rustls(e, || None, &description);
+    // The error has only a date. If that is an intermediate CA's and not the leaf's, the message names that
+    // CA.
     let intermediate = |is_it: &dyn Fn(&Certificate) -> bool| {
         let found = intermediates.iter().find(|c| !is_it(&leaf) && is_it(c));
         found.map(|c| format!("the intermediate CA \"{}\" of {description}", c.subject))
@@ -157,7 +159,7 @@ impl ServerCertVerifier for Diagnosing<ServerPolicy> {
             ServerPolicy::Host(_, Some(node)) if node.check(end_entity, intermediates, now).is_ok() => {
                 Ok(ServerCertVerified::assertion())
             }
-            // The diagnosis would blame CA:TRUE.
+            // This returns without a diagnosis, which would blame the certificate for being a CA's.
             ServerPolicy::HostOrNamed(_, named) if named.iter().any(|one| one[..] == end_entity[..]) => {
                 return verify_named(end_entity, server_name, now);
             }

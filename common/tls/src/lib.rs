@@ -2,7 +2,8 @@
 //! failures with the names and dates involved.
 //!
 //! Invariants:
-//! 1. Nodes use TLS 1.3 among themselves; clients may also use TLS 1.2. Every certificate is verified.
+//! 1. Nodes use TLS 1.3 among themselves; clients may also use TLS 1.2. Every certificate is verified, except
+//!    with `Credentials::danger_to_any_server`.
 //! 2. Session resumption is disabled, so certificates are verified on every connection.
 
 mod certificate;

@@ -43,8 +43,8 @@ impl ResolvesServerCert for ServerCertificates {
     }
 }
 
-/// A client certificate that only the servers get that trust its issuer. Another server would end the
-/// handshake, although it may need no certificate.
+/// A client certificate that is presented only to servers which trust its issuer. Another server would end
+/// the handshake, although it may need no certificate.
 #[derive(Debug)]
 pub(crate) struct WhereTrusted(pub(crate) Identity);
 

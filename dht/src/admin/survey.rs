@@ -78,9 +78,10 @@ impl Survey {
     /// or are about to.
     pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
         self.newest_members(id).is_some_and(|members| {
-            // A join or a release is a new membership of the same nodes, and can fall between two replies at
-            // any time. A replica that is out of step may have passed the index of the release, and then
-            // never learns of it.
+            // Joining a shared log or being released from it makes a new membership of the same nodes, and
+            // can fall between two replies at any time. So the same nodes suffice, except for a replica that
+            // is out of step (`Ballot::SHARED`). It may have passed the index of the release, and then never
+            // learns of it.
             let knows = |s: &ReplicaSummary| {
                 s.members.index == members.index
                     || s.members.nodes == members.nodes && s.recency.0 != Ballot::SHARED
@@ -96,7 +97,7 @@ impl Survey {
     pub(super) fn in_step(&self, id: PartitionId) -> impl Iterator<Item = bool> {
         let newest = self.newest_members(id).map(|members| members.index);
         let current = self.replicas(id).iter().filter(move |(_, s)| Some(s.members.index) == newest);
-        // See `Replicas::recency`.
+        // `Replicas::recency` gives this ballot to exactly the replicas that are out of step.
         current.map(|(_, summary)| summary.recency.0 != Ballot::SHARED)
     }
 

@@ -1,5 +1,9 @@
 //! The log entries that a watch of whole transactions has read and not delivered, and what each waits for.
 //!
+//! A *lane* here is the queue of one partition's entries. A transaction can be delivered when each of its
+//! places is *settled*: all entries before the place are delivered, and its part there is read or known to be
+//! empty. That part may stand behind other entries in its lane. It is then delivered *ahead* of the position.
+//!
 //! Invariants:
 //! 1. An entry with watched events up to `read` is in its lane, in `ahead`, or before both.
 //! 2. A watermark holds at or before `read`.
@@ -28,7 +32,7 @@ struct Entry {
     index: Index,
     /// The transaction of which it is a part, unless the entry is the whole of it.
     tx: Option<TxId>,
-    /// It is empty if they were dropped. `count` and `bytes` describe them in either case.
+    /// Empty if the events were dropped to save memory. `count` and `bytes` describe them in either case.
     events: Vec<WatchEvent>,
     count: usize,
     bytes: usize,
@@ -90,7 +94,7 @@ pub(super) struct Buffer {
     transactions: BTreeMap<TxId, Transaction>,
     /// The delivered entries that the position has not passed.
     ahead: BTreeSet<EntryName>,
-    /// The memory of the events.
+    /// The memory of the events that are kept.
     pub(super) event_bytes: usize,
     /// The memory of the entries and the transactions.
     pub(super) entry_bytes: usize,
@@ -191,7 +195,8 @@ impl Buffer {
         self.transactions.get(&tx).map(|transaction| transaction.entries.clone()).unwrap_or_default()
     }
 
-    /// Adds an entry that a reply has brought, or gives it back its events. `advance` follows the last one.
+    /// Adds an entry that a reply has brought, with its events if it `keeps` them. An entry that was read
+    /// before gets its dropped events back. `advance` follows the reply's last entry.
     pub(super) fn add(
         &mut self,
         partition: PartitionId,
@@ -266,13 +271,15 @@ impl Buffer {
         });
     }
 
-    /// What has to be read before a place of a transaction is settled.
+    /// What has to be read before a place of a transaction can be settled, or `None` if enough is read.
     fn unread(&self, transaction: &Transaction, place: Place) -> Option<Awaited> {
         let read = self.read.indexes[place.partition.index()];
         let entry = match place.role {
             Role::Reads => place.index.saturating_sub(1),
             Role::Writes => place.index,
             Role::Locks => {
+                // A later entry applies the locked writes. Either it has arrived, or the watermark shows that
+                // it has no watched events to bring.
                 let is_known = transaction.has_entry_in(place.partition)
                     || self.watermark(place.partition) >= place.index;
                 return (!is_known).then_some(Awaited { read: None, unlocked: Some(place.index) });

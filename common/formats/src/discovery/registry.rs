@@ -77,7 +77,7 @@ pub struct Registry {
     /// The size of all keys with the prefix of reports, valid or not.
     pub report_usage: Usage,
     /// One instance for each name and list of tags. Reports that count only beside an entry are left out; see
-    /// [`Instance::needs_entry`].
+    /// `Instance::needs_entry`.
     pub one_per_tags: Representatives<Instance>,
     /// Likewise, one for each machine.
     pub one_per_machine: Representatives<Instance>,

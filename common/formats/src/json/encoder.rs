@@ -139,7 +139,7 @@ struct Name<'a>(&'a mut Builder);
 #[derive(PartialEq)]
 enum NameKind {
     Plain,
-    /// `NUMBER_KEY`, under which serde_json passes a number as an object.
+    /// `NUMBER_KEY`, under which `serde_json` passes a number as an object.
     Number,
     /// `$bytes` or `$hex`. An object with only such a member stands for bytes or an integer.
     Tag,

@@ -34,8 +34,8 @@ impl ReadPoints {
         points.dedup_by_key(|(id, _)| *id);
     }
 
-    /// The earliest of these points. They end before the first partition that has none, whose check then
-    /// fails.
+    /// Takes the earliest point of each partition. The list ends before the first partition that has no
+    /// point, so that the check of that partition fails.
     pub fn earliest(mut points: Vec<(PartitionId, ReadPoint)>) -> ReadPoints {
         ReadPoints::keep_earliest(&mut points);
         let without_gap = points.iter().enumerate().take_while(|(position, (id, _))| id.index() == *position);
@@ -107,7 +107,7 @@ impl<'de> Deserialize<'de> for ReadPoints {
 pub struct ListedRange {
     /// The keys that the listing has asked for.
     pub asked: KeyRange,
-    /// Those that it has passed. Only they have to stay unchanged.
+    /// The part of `asked` that its pages have covered so far. Only these keys have to stay unchanged.
     pub passed: KeyRange,
     /// Where it has read.
     pub points: ReadPoints,
@@ -136,7 +136,8 @@ impl TxLog {
     /// earlier.
     pub fn record_range(&mut self, new: ListedRange) {
         self.has_consistent_reads = false;
-        // Any other neighbour keeps its own guard. A retry has not reserved it since that earlier time.
+        // An adjacent range that the old listing did not ask for gets its own guard. Under the old guard it
+        // would be checked from earlier read points, when a retry had not yet reserved it.
         let is_continued =
             |old: &&mut ListedRange| covers(&old.asked, &new.passed) && !are_apart(&old.passed, &new.passed);
         let Some(old) = self.trailer.ranges.iter_mut().find(is_continued) else {

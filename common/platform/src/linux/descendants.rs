@@ -62,7 +62,7 @@ impl Descendants {
     /// Does nothing, because an orphan stays a descendant.
     pub fn follow(&mut self, _command: Pid) {}
 
-    /// All of them except `excluded` and their descendants, parents first.
+    /// All descendants except `excluded` and their descendants, parents first.
     pub fn list(&mut self, excluded: &[Pid]) -> Vec<Process> {
         let mut children: BTreeMap<i32, Vec<ProcStatus>> = BTreeMap::new();
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

@@ -22,8 +22,8 @@ pub fn memory_limit_bytes() -> Option<u64> {
 /// The memory that this process shares with others: that of the machine, and of each cgroup with a lower
 /// limit.
 ///
-/// The machine's does not count if the process's own cgroup has a limit. That memory was allotted to it, and
-/// a scheduler that fills the machine with other containers evicts those first.
+/// The machine's memory does not count if the process's own cgroup has a limit. That much was allotted to the
+/// process, and a scheduler that fills the machine with other containers evicts those first.
 #[derive(Debug)]
 pub struct MemoryPools {
     root: PathBuf,
@@ -113,8 +113,8 @@ struct Mount {
     root: String,
 }
 
-/// The directories in which this process's own cgroups may be, and those together with their ancestors, in
-/// the file system at `root`.
+/// Returns the directories in which this process's own cgroups may be, and then the same with all their
+/// ancestors. `root` is the root of the file system.
 fn cgroups(root: &Path) -> (Vec<PathBuf>, BTreeSet<PathBuf>) {
     let (mut leaves, mut found) = (Vec::new(), BTreeSet::new());
     let groups = text(&root.join("proc/self/cgroup"));

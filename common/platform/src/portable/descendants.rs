@@ -62,7 +62,7 @@ impl Descendants {
         self.command = Some(command);
     }
 
-    /// All of them except `excluded` and their descendants, parents first. If `ps` fails, this is the
+    /// All descendants except `excluded` and their descendants, parents first. If `ps` fails, this is the
     /// previous result.
     pub fn list(&mut self, excluded: &[Pid]) -> Vec<Process> {
         if let Some(mut others) = all_processes() {
@@ -72,6 +72,8 @@ impl Descendants {
         self.last_listing.iter().map(|entry| entry.process).collect()
     }
 
+    /// Finds the descendants among all processes. It starts from those that are known to be descendants and
+    /// whose parents are not, and adds their children level by level.
     fn select(&mut self, mut others: Vec<Entry>) -> Vec<Entry> {
         let command = self.command;
         let is_followed =

@@ -48,9 +48,9 @@ pub(super) fn continued_version(
     if id == registry { signal_loss_to_agents(version, start_index) } else { version }
 }
 
-/// The local replicas that show how high a partition's versions may be: its own or, without one, those of all
-/// other partitions. A replica that is below the ring's first version has not got its state yet, and shows
-/// nothing.
+/// A partition's *witnesses* are here the local replicas that show how high its versions may be: its own or,
+/// without one, those of all other partitions. A replica that is below the ring's first version has not got
+/// its state yet, and shows nothing.
 fn witnesses<'a>(ctx: &Context, replicas: &'a Replicas, id: PartitionId) -> Vec<&'a Partition> {
     let has_state = |p: &&Partition| p.records.version_at(p.log.chosen()) >= ctx.first_version;
     match replicas.get(id).filter(has_state) {
