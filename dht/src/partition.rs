@@ -12,7 +12,7 @@
 //! instead of waiting for the leader's reply (`own_entry` at the follower, `learns_result_locally` at the
 //! leader).
 //!
-//! Only a durable node has `ctx.journal`, which collects the next batch.
+//! A shared log is a `Partition` too. It has a `table` of its partitions, and no records of its own.
 //!
 //! Invariants:
 //! 1. Records change only by applying decided entries in order. A write's result is that of applying its
@@ -167,11 +167,11 @@ impl AttemptCaller {
     }
 }
 
-/// The limit on the *change log*, which names the recently changed keys for watchers, while the WAL is
-/// replayed at a start. Nothing else trims it then.
+/// The limit on the change log while the WAL is replayed at a start. Nothing else trims it then.
 const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 
-/// Stands for the number of a WAL batch that is not built yet.
+/// Stands for the number of the WAL batch that is being collected. `Journal::held_for` takes any number from
+/// that one on to mean this batch.
 const UNBUILT_BATCH: u64 = u64::MAX;
 
 /// Matches an applied command with the callers that wait for it.
@@ -246,7 +246,7 @@ struct PendingRequests {
     blocked: Vec<BlockedRead>,
     /// The scans of transactions that wait for write intents in their ranges.
     blocked_scans: Vec<ranges::BlockedScan>,
-    /// A watch waits for the release of the exclusive locks up to this version.
+    /// A watch waits for the release of the exclusive locks up to this version. It is 0 if none has waited.
     awaited_version: Index,
     /// Writes and lock requests that wait for a key lock.
     locks: LockQueue,
@@ -257,8 +257,8 @@ struct PendingRequests {
     /// Whether `txn::forgetting` has a timer for the commit ids.
     has_id_timer: bool,
 
-    // Long reads: watches that wait for a change, then watches and filter queries (*finds*) that are answered
-    // in several steps.
+    // Long reads: watches that wait for a change, watches that are answered in several steps, and scans
+    // (`finds`), which run in slices.
     watches: Vec<ParkedWatch>,
     large_watches: VecDeque<LargeWatch>,
     finds: VecDeque<(AttemptCaller, RunningFind)>,
@@ -325,7 +325,7 @@ pub struct Partition {
     pub(crate) joined_bytes: usize,
     /// The partition joins no shared log before this time.
     pub(crate) own_log_until: Time,
-    /// Whether it had joined one when its membership last changed.
+    /// Whether the partition was joined when its membership last changed, by which its release is noticed.
     pub(crate) was_joined: bool,
 
     // The state of the submodules.
@@ -336,7 +336,7 @@ pub struct Partition {
     pub(crate) hashing: Hashing,
     /// When the events of the history were applied here.
     event_ages: EventAges,
-    /// The last survey of each queue of collections, by the queue's id.
+    /// For each queue of a rule for collections, by the queue's id, what the rule last held back (`held`).
     pub(crate) surveys: Vec<(u64, Survey)>,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
@@ -344,7 +344,8 @@ pub struct Partition {
     ttl_times: TtlTimes,
 
     // This node's leadership, and the sending of its entries.
-    /// When this node's last term as the leader ended. During a term it is in the far future.
+    /// When this node's last term as the leader ended. During a term it is in the far future, and `None` if
+    /// this node has never led.
     pub(crate) led_until: Option<Time>,
     /// Whether entries were proposed and not sent yet.
     pub(crate) has_unsent: bool,
@@ -433,12 +434,13 @@ impl Partition {
 
     /// A shared log.
     pub(crate) fn shared(id: PartitionId, mut log: Replica<Command>, table: SharedTable) -> Partition {
+        // Its entries are not dropped by their number, but only by their size.
         log.set_retains_all(true);
         Partition { table, ..Partition::new(id, log, Records::default()) }
     }
 
     /// Appends a part that the shared log has decided. Returns false if earlier entries are missing.
-    /// `written_ms` is the time of its record, if it was read from the WAL.
+    /// `written_ms` is the wall-clock time of its record, if it was read from the WAL.
     #[inline]
     pub(crate) fn decide_part(&mut self, part: &Part<Command>, written_ms: Option<i64>) -> bool {
         if let Some(time_ms) = written_ms {
@@ -537,7 +539,8 @@ impl Partition {
         self.dispatch_attempt(ctx, caller, op)
     }
 
-    /// Whether a restore, overdue expiries or the limit on pending operations keep this operation out.
+    /// Whether this operation is turned away for now: by a restore, by the limit on pending operations,
+    /// because keys that have expired during an outage still exist, or because the ring was demoted.
     pub(crate) fn is_too_busy_for(&self, ctx: &Context, op: &PartitionOp) -> bool {
         let awaits_restore = self.records.is_restoring() && !is_served_during_restore(op);
         // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out
@@ -549,7 +552,9 @@ impl Partition {
         awaits_restore || is_full || awaits_expiries || is_fenced
     }
 
-    /// A demoted partition still lets the transactions end that have begun.
+    /// Whether a demoted partition, which is closed to clients so that a standby can take over, still accepts
+    /// this operation. It does for the steps by which the transactions that have begun are aborted or
+    /// finished.
     fn is_served_when_demoted(&self, op: &PartitionOp) -> bool {
         let is_unfenced = matches!(op, PartitionOp::Execute(_, action) if !self.records.is_fenced(action));
         is_unfenced || is_served_during_restore(op) || matches!(op, PartitionOp::TxStatus(_))
@@ -796,6 +801,7 @@ impl Partition {
             // The requests that wait for a key which is now free go ahead.
             self.grant_locks(ctx);
         }
+        // Any applied entry may let a waiting joint commit proceed.
         if has_applied {
             self.pending.locks.wake_claims();
         }
@@ -822,6 +828,7 @@ impl Partition {
         let ttl_writes = self.ttl_writes(index, command);
         // This applies the command to the records, and updates the indexes along with them.
         let mut answer = self.indexes.apply(&mut self.records, index, command, index_steps);
+        // With a history, a watch of whole transactions needs the places of their entries.
         if !self.records.history().queues().is_empty() {
             answer = self.with_place(ctx, index, command, answer);
         }
@@ -876,8 +883,8 @@ impl Partition {
         }
         let seq = command.seq()?;
         let is_own = self.records.sessions().get(seq.session).is_some_and(|session| session.gateway == me);
-        // This replica may be damaged, so what a write has read comes from the leader. One of release 0.9
-        // would not reply.
+        // This replica may be damaged, so values that a write has read have to come from the leader. That
+        // needs the upgrade to be finished, because a leader of release 0.9 would send no reply.
         let awaits_leader = || has_own_reads(command, answer) && ctx.ring_has(Capability::CheckedReads);
         (is_own && is_final(answer) && !awaits_leader()).then_some(OwnEntry::Execute(seq))
     }
@@ -959,7 +966,7 @@ fn is_final(answer: &CommandResult) -> bool {
 }
 
 /// Whether a partition that is being restored from a backup still accepts this operation. It serves the
-/// restore itself, and the *ring collection*, a hidden one with the cluster's settings.
+/// restore itself, and the ring's own collection.
 fn is_served_during_restore(op: &PartitionOp) -> bool {
     if let PartitionOp::Execute(_, action) = op {
         action.restores_partition() || action.edits_ring_collection()
@@ -968,7 +975,8 @@ fn is_served_during_restore(op: &PartitionOp) -> bool {
     } else if let PartitionOp::History(op) = op {
         matches!(**op, HistoryOp::Read(HistoryRead::Summary(_)))
     } else {
-        // A transaction from before a demotion may end only when its ring has become a standby.
+        // A transaction from before a demotion may still have to release its locks after the ring has become
+        // a standby.
         matches!(op, PartitionOp::Backup(_) | PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_))
             || matches!(op, PartitionOp::FinishTx(..) | PartitionOp::FinishPlaced(..))
     }

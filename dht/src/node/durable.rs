@@ -2,7 +2,7 @@
 //!
 //! A durable node keeps its id and its replicas in a write-ahead log (WAL). The core does no IO: its driver
 //! takes each batch from `poll_write`, syncs it, and calls `handle_synced`. Until its next checkpoint, a
-//! replica pins the oldest batch that it needs for a replay.
+//! replica *pins* the oldest batch that it needs for a replay, which keeps that batch from being deleted.
 //!
 //! Besides the replicas, the WAL has the `NodeRecord`: this node's id, its ring and the members that it
 //! knows. `node_record` builds it, and `durable` and `rejoin` restore it. The remaining methods let the
@@ -56,8 +56,8 @@ impl DhtNode {
         Ok(node)
     }
 
-    /// Records a new *boot*, which is one start of this node, after the batch `last_batch`. Restores all of
-    /// the node's record except its ring, which it returns.
+    /// Records a new boot after the batch `last_batch`. Restores all of the node's record except its ring,
+    /// which it returns.
     fn restore_own_state(&mut self, stored: NodeRecord, last_batch: u64) -> Option<RingRecord> {
         let ctx = &mut self.ctx;
         // Each boot has a number and a random token. Peers remember them, and so recognise an older copy of
@@ -97,8 +97,8 @@ impl DhtNode {
         ctx.first_version = ring.first_version;
         ctx.yielded_to =
             ctx.config.yielded_to.map(|(ring, member)| OlderRing { ring, member, first_version: 0 });
-        // A layout is the settings from which replicas are placed. The record has the ring's first and its
-        // current one. Before feature level 5 it has neither, and both are the default below.
+        // The record has the ring's first layout and its current one. Before feature level 5 it has neither,
+        // and both are the default below.
         let fixed_layout = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
         let (founding, layout) = ring.layouts.unwrap_or((fixed_layout, fixed_layout));
         ctx.enter_layout(founding, layout);

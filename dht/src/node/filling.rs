@@ -1,7 +1,7 @@
 //! Counts the replicas that a node still waits for after its start. It reports itself as ready only when
 //! there are none, so that a rolling restart does not stop the next node while data has too few copies. Also
-//! decides when the node may use its *reserve*, the part of its memory that it normally keeps free of new
-//! replicas.
+//! decides when the node may use its *reserve*, which here is the part of its memory for data that it
+//! normally keeps free of new replicas (`rebalance::room`).
 //!
 //! A node is *filling* from an empty start until it first has no replica to wait for, and is *filled* from
 //! then on. Without a claim or a local replica, the members are only *presumed* to be the targets (see

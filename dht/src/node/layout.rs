@@ -1,8 +1,7 @@
 //! Serves the commands `kvnode replicas` and `kvnode placement`, which change the ring's layout. The
 //! partitions' leaders then move the replicas by themselves.
 //!
-//! The layout is stored as one record in the cluster's internal key space, and is changed by
-//! compare-and-swap:
+//! The layout is stored as one record in the ring's own collection, and is changed by compare-and-swap:
 //!
 //! 1. `change_layout` starts a linearizable read of the record.
 //! 2. `on_layout_read` estimates what would move (`plan`), and checks that it fits (`lack_of_room`). A dry
@@ -39,6 +38,7 @@ pub(super) enum LayoutStep {
 
 /// How the replicas of one node change on the way to a placement.
 #[derive(Clone, Copy, Debug, Default)]
+/// How many replicas it has now, and how many it would gain and lose.
 struct Moves {
     held: u64,
     gained: u64,
@@ -267,7 +267,7 @@ impl DhtNode {
         record: LayoutRecord,
     ) {
         // Layouts have versions, and `follow_layout` adopts only a higher one. This node's may be higher than
-        // the record's: the cluster may be older than the record, or a forced recovery may have lost it.
+        // the record's: the ring may be older than the record, or a forced recovery may have lost it.
         if let Some(layout) = record.layout {
             self.ctx.follow_layout(layout);
         }

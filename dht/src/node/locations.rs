@@ -19,7 +19,7 @@ use ring::{NodeId, NodeRef, PartitionId, Position, Slot};
 use std::collections::BTreeSet;
 use store::{Key, RecordRef};
 
-/// The most keys in one page of a scan.
+/// The most keys in one page of `Request::Scan`. In this file, *scan* means only that request.
 const SCAN_MAX: usize = 1000;
 /// The most bytes in such a page, unless it has only one key. A full node has little memory for responses.
 const SCAN_BYTES_MAX: usize = 1 << 20;
@@ -96,6 +96,8 @@ impl DhtNode {
     /// as its leader.
     pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
         let with_state = |n: NodeRef| (n, self.ctx.member(n.id).is_live());
+        // A client loses nothing by sending its operation to any member that is fit to lead and near this
+        // node.
         let is_equal = |id: &NodeId| {
             self.ctx.member(*id).rank() == LeaderRank::Fit && self.ctx.round_trip(*id) < NEGLIGIBLE
         };
@@ -128,7 +130,8 @@ impl DhtNode {
         };
         let replicas = (0..copies.get()).map(replica).collect();
         // The slot of the preferred leader rotates with the partition, so that the leaders spread over the
-        // nodes. A shared log has one leader for all, who can occupy several slots in a small ring.
+        // nodes. A joined partition has the leader of its shared log instead. In a small ring, that node can
+        // occupy several slots, and the first of them from `rotating` on is reported.
         let rotating = partition.index() % copies.count();
         let slots = || (rotating..members.len()).chain(0..rotating.min(members.len()));
         let of_leader = |leader| slots().find(|slot| members[*slot].id == leader);

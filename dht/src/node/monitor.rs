@@ -59,10 +59,10 @@ const SLOW_DISK_HOLD_FACTOR: u32 = 10;
 /// Small changes of a node's figures are gossiped so rarely that a member receives about this many entries a
 /// second.
 const FIGURES_PER_SECOND: usize = 12;
-/// A change is large if it exceeds this part of the memory that was free.
+/// A change of the free memory is large if it exceeds the reported free memory divided by this.
 const LARGE_CHANGE_DIVISOR: u64 = 100;
-/// A change of the load from the partitions that a node leads is large if it exceeds this part of the
-/// reported load.
+/// A change of the load from the partitions that a node leads is large if it exceeds the reported load
+/// divided by this.
 const LARGE_LEADER_CHANGE_DIVISOR: u32 = 8;
 
 /// How long a replica has been waiting for progress (see [`is_waiting`]).
@@ -302,7 +302,7 @@ impl DhtNode {
         monitor.waiting = waiting.map(|p| (p.id, standstill(p))).collect();
     }
 
-    /// Measures this node's lasting faults, and returns them for gossip.
+    /// Measures this node's lasting faults, and returns them for gossip. `None` means that it has none.
     pub(super) fn check_health(&mut self) -> Option<Arc<Health>> {
         self.track_waiting_replicas();
         let ctx = &self.ctx;

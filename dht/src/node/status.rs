@@ -216,7 +216,7 @@ impl DhtNode {
         self.ring_fault_tolerance(configurations).without_quorum == 0
     }
 
-    /// Starts to answer a request for the list of all collections (the etcd-style key spaces) in the ring.
+    /// Starts to answer a request for the list of all collections in the ring.
     pub(super) fn list_collections(&mut self, id: RequestId) {
         let has_quorums = self.has_all_quorums(&self.configurations());
         let local = self.local_collections();

@@ -43,7 +43,7 @@ macro_rules! timers {
 
 timers! {
     // Membership: failure detection, joining a ring, proving that a silent member is dead, exchanging
-    // versions, and waiting for the ring's feature level (the version of its command set) to be raised.
+    // greetings, and waiting for the ring's feature level to be raised.
     Members,
     Joining,
     DeathProofs,

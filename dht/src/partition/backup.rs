@@ -60,6 +60,7 @@ impl Partition {
         hold_ms: u32,
     ) -> AttemptEffect {
         let until = ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
+        // A partition is not pinned while a transaction that has listed plain keys is undecided (`ranges`).
         self.abort_listings(ctx);
         self.begin_hold(id, until);
         // A later round means that an earlier cut of this backup has failed.
@@ -129,6 +130,7 @@ impl Partition {
         if holds.is_active() {
             return;
         }
+        // The joint commits that have waited for the hold are tried again too.
         self.pending.locks.wake_claims();
         for (caller, command) in core::mem::take(&mut holds.waiting) {
             match caller {
@@ -138,8 +140,7 @@ impl Partition {
         }
     }
 
-    /// A page of the data of a *standby*, a ring that is closed to clients while it applies another ring's
-    /// backups.
+    /// A page of a standby's data. `Lost` means that the partition no longer belongs to a standby.
     pub(super) fn standby_page(&mut self, ctx: &Context, after: Option<&BackupPosition>) -> BackupOpResult {
         let page = self.records.standby_page(self.log.chosen(), after, ctx.config.snapshot_chunk_bytes_max);
         page.map_or(BackupOpResult::Lost, BackupOpResult::Page)

@@ -13,7 +13,8 @@
 //! Invariants:
 //! 1. A read that meets a write intent returns the old value only if the transaction was still undecided
 //!    after the read arrived, or once the log has dropped the intent.
-//! 2. If that transaction has listed plain keys, the read always waits for its decision.
+//! 2. If that transaction has listed plain keys, the read always waits for its decision, because such a
+//!    transaction takes effect before it is decided (`ranges`).
 
 use super::{AttemptCaller, Partition};
 use crate::context::Context;
@@ -151,8 +152,9 @@ impl Partition {
         checked_at: Time,
     ) {
         if tx.partition == self.id && status == TxStatus::Committed {
-            // The conclusion replaces the intents here, with another version. Only a deposed leader can still
-            // have them.
+            // This is the decision partition, where the conclusion replaces the intents with writes of
+            // another version. Only a deposed leader can still have those intents, and it must not answer
+            // from them.
             return;
         }
         // While the transaction is pending, the old value is correct, but a caller that waits for locks wants

@@ -1,8 +1,9 @@
-//! Chooses the index that serves a scan's filter best, and takes the scan's candidates from it.
+//! Chooses the index that serves a scan's filter best, and takes the scan's *candidates* from it: the keys
+//! that may match. A scan's *plan* tells the client which indexes were used.
 //!
-//! Invariant: an index only supplies candidates, which are then filtered like any key. They include the keys
-//! that it may not list under their value: the locked ones, those that wait to be indexed, and those that
-//! have changed since the revision or the cut being read.
+//! Invariant: an index only supplies candidates, which are then filtered like any key. They include the
+//! *unlisted* keys, which the index may not list under the value that the scan reads: the locked ones, those
+//! that wait to be indexed, and those that have changed since the revision or the cut being read.
 
 use super::Partition;
 use super::index::{Candidates, FieldIndex};
@@ -16,22 +17,25 @@ use store::{Intent, Key};
 
 /// The work of stepping to the next key or partition, as the number of bytes that take as long to process.
 pub(crate) const STEP_WORK_BYTES: usize = 64;
-/// A scan reads its range if its candidates would take this many slices to collect, or more.
+/// A scan reads all keys of its range instead of an index if its candidates would take this many slices to
+/// collect, or more.
 const CANDIDATE_SLICES_MAX: usize = 8;
 
 /// What a filter looks up in one index.
 #[derive(Debug)]
 struct Lookup {
     index: Arc<IndexDefinition>,
-    /// `None` if the index cannot serve the filter.
+    /// The terms under which the matches are listed. `None` if the index cannot serve the filter, or if the
+    /// scan has an order.
     terms: Option<Vec<TermRange>>,
-    /// `None` if it cannot give the scan's order.
+    /// The same for a scan with an order. `None` if the index cannot give that order.
     ordered: Option<Arc<OrderedTerms>>,
     /// Whether a plan has the name of the index already.
     is_named: bool,
 }
 
-/// A scan's filter with its terms in each index, which a sweep needs in every partition.
+/// A scan's filter, with its terms in each index. They are computed once, because a sweep needs them in every
+/// partition.
 #[derive(Debug, Default)]
 pub(crate) struct CompiledFilter {
     filter: Option<Arc<Filter>>,
@@ -55,6 +59,7 @@ impl CompiledFilter {
         self.get().map_or(0, Filter::pattern_bytes)
     }
 
+    /// What the scan looks up in this index. It is computed at the first call.
     fn lookup(&mut self, index: &Arc<IndexDefinition>, scan: &Scan) -> &mut Lookup {
         let position =
             self.lookups.iter().position(|known| known.index == *index).unwrap_or(self.lookups.len());
@@ -68,14 +73,15 @@ impl CompiledFilter {
         &mut self.lookups[position]
     }
 
-    /// Adds the name of an index to a plan, unless that of an earlier partition has it.
+    /// Adds the name of an index to a plan, unless the plan of an earlier partition has it.
     pub(super) fn name(&mut self, index: &FieldIndex, scan: &Scan, plan: &mut ScanPlan) {
         if !core::mem::replace(&mut self.lookup(&index.definition, scan).is_named, true) {
             plan.indexes.push(index.definition.fields.to_string());
         }
     }
 
-    /// Of the indexes that give a scan's order, the one that is likely to have the fewest other keys.
+    /// Of the indexes that give a scan's order, the one with the most fields and then the longest prefix,
+    /// which is likely to have the fewest keys that do not match.
     pub(super) fn ordering_index<'a>(
         &mut self,
         replica: &'a Partition,
@@ -99,6 +105,7 @@ impl CompiledFilter {
         plan: &mut ScanPlan,
         work_left: &mut usize,
     ) -> Option<Candidates> {
+        // Without a filter, every key matches, and an index is of no use.
         self.get()?;
         // Half of the allowed work is for the keys that the index lists, and half for those that it may not
         // list.
@@ -119,6 +126,7 @@ impl CompiledFilter {
             return None;
         }
         found.keys.extend(unlisted);
+        // If the index's list was cut off, the unlisted keys beyond its end belong to a later list.
         found.keys.retain(|key| found.end.as_ref().is_none_or(|end| (key < end) != scan.is_reversed));
         found.keys.sort_unstable();
         found.keys.dedup();

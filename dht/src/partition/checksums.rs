@@ -16,7 +16,8 @@ use messages::message::{AttemptResult, ResultChecksum};
 use store::collection::{RangeEnd, RangePage, RangeQuery};
 use store::{Key, checksum};
 
-/// The leader sends a page itself if that is so many times smaller than a large value.
+/// A page counts as large already at the size of a large value divided by this. The leader sends a smaller
+/// one itself.
 const SMALL_PAGE_DIVISOR: usize = 16;
 
 /// The version and the checksum of a result that is too large to be worth sending.
@@ -78,8 +79,9 @@ impl Partition {
         value.is_some_and(|value| ctx.config.is_large(value.as_bytes().len()))
     }
 
-    /// The version alone is not enough. A restore keeps the backup's versions, so a replica that has missed
-    /// one may have other data under the same version.
+    /// Whether this replica has applied all that the leader had applied. Comparing the value's version would
+    /// not be enough: a restore keeps the backup's versions, so a replica that has missed one may have other
+    /// data under the same version.
     fn has_reached(&self, leader: &ResultChecksum) -> bool {
         let own = self.records.read_point(self.log.chosen());
         own.recovery_id == leader.point.recovery_id
@@ -87,8 +89,8 @@ impl Partition {
             && !self.records.is_restoring()
     }
 
-    /// The value of a plain key, if this replica has the one that the leader has read. That may be a write
-    /// intent.
+    /// The value of a plain key, if this replica has the one that the leader has read. It may lack that even
+    /// if it is current, because the leader may have read a write intent.
     pub(crate) fn checked_value(&self, key: &Key, leader: &ResultChecksum) -> Option<AttemptResult> {
         let record = self.records.lookup(key).record?;
         if !self.has_reached(leader) || record.version != leader.version {

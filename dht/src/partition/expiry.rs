@@ -5,9 +5,10 @@
 //! Revisions have no timestamps, so the leader *samples* which revision each collection has as time passes. A
 //! sample that is older than `history_retention` says how far to compact.
 //!
-//! Only the leader has timers. They use running time, and a new leader starts them anew. A *checkpoint* logs
-//! the remaining times, so that the next leader need not restart them in full. One is logged periodically,
-//! and one before a handover. Expiries and checkpoints are proposed in *rounds* of bounded size.
+//! Only the leader has timers. They use running time, and a new leader starts them anew. In this file, a
+//! *checkpoint* is an entry that logs the remaining times, so that the next leader need not restart them in
+//! full. One is logged periodically, and one before a handover. Expiries and checkpoints are proposed in
+//! *rounds* of bounded size. A key or lease is *overdue* if its time had run out before this leader's term.
 //!
 //! For example, a lease runs out. `expire_due` begins a leadership check. A renewal that is already queued is
 //! answered first, and restarts the timer. `on_expiry_confirmed` then proposes the expiry only if the lease
@@ -69,7 +70,7 @@ pub(super) struct Expiry {
     /// A large checkpoint takes several rounds, and `settle_timers` proposes all but the first. This is the
     /// last entry of the latest such round. The next round waits until it is decided.
     checkpoint_index: Index,
-    /// The last entry that has proposed the expiry of something that was overdue when this term began.
+    /// The last entry that expires an overdue key or lease. Until it is decided, some of those still exist.
     overdue_index: Index,
     /// The samples of revisions from this node's earlier terms, kept while it does not lead. Otherwise no
     /// sample would get old enough if terms are shorter than `history_retention`.
@@ -252,8 +253,8 @@ impl Partition {
     }
 
     /// Restarts the timers of leases. Returns the index that must be applied before the renewal is
-    /// acknowledged, which is 0 if there is nothing to wait for. `is_logged` says that the renewal has
-    /// already waited for that.
+    /// acknowledged, which is 0 if there is nothing to wait for. The caller calls this again after that wait,
+    /// with `is_logged` set, so that the renewal of a TTL lease is not logged twice.
     pub(super) fn renew(
         &mut self,
         ctx: &Context,

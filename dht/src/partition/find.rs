@@ -1,4 +1,5 @@
-//! Runs the scans of a single partition or collection.
+//! Runs the scans of a single partition or collection. The names here call each a *find*, even without a
+//! filter.
 //!
 //! Once a quorum has confirmed the leader, `begin_find` queues the scan, and each `continue_find` runs one
 //! slice. A stale read has only one slice, because its sender would soon ask another replica.
@@ -27,7 +28,7 @@ pub(crate) const HELD_BYTES_MAX: usize = 8 << 20;
 /// A gateway asks for one key more than the largest page has, to learn whether another page follows.
 const PAGE_MAX: PageBudget = PageBudget { keys_max: 10_001, bytes_max: 1 << 20 };
 
-/// A budget within the limits of a page, which may take a quarter of a message.
+/// Lowers a scan's budget to the limits of a page, which may take a quarter of a message.
 pub(crate) fn limited(ctx: &Context, budget: PageBudget) -> PageBudget {
     let bytes_max = PAGE_MAX.bytes_max.min(to_u64(ctx.config.payload_bytes_max() / 4));
     PageBudget {
@@ -41,6 +42,7 @@ pub(crate) fn limited(ctx: &Context, budget: PageBudget) -> PageBudget {
 pub(super) struct RunningFind {
     reader: Reader,
     filter: CompiledFilter,
+    /// The form of the reply: this release's, or that of release 0.9.
     dialect: Dialect,
     began: Time,
 }
@@ -63,6 +65,7 @@ impl Partition {
         } else if ctx.find_turns.len() >= FINDS_MAX {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         }
+        // A collection in a client's snapshot is read at a revision, which the scan already names.
         let mut reader = Reader::new(Scan { at: At::Current, budget: limited(ctx, scan.budget), ..scan });
         reader.note_read_point(self);
         let find = RunningFind { reader, filter: CompiledFilter::default(), dialect, began: ctx.now };
@@ -79,7 +82,8 @@ impl Partition {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
         let read = find.reader.read_slice(ctx, &[&*self], &mut find.filter, work_left);
-        // `find_turns` has the node's other scans, but not this one.
+        // The scan may keep its equal share of the memory. `find_turns` has the node's other scans, but not
+        // this one.
         let held_bytes = (find.reader.held_bytes() + find.filter.held_bytes()) * (ctx.find_turns.len() + 1);
         let may_continue = ctx.now.since(find.began) < TIME_MAX && held_bytes <= HELD_BYTES_MAX;
         if read.is_ok() && !find.reader.is_done() && may_continue {

@@ -86,9 +86,9 @@ impl Partition {
     }
 }
 
-/// Whether the deferred finishes must be proposed before this operation. These operations log nothing that
-/// would trigger that, and would otherwise report the locks of a committed transaction, or have to work
-/// around them.
+/// Whether the deferred finishes must be proposed before this operation. These operations log no entry, so
+/// nothing else would propose the finishes. They would then report the locks of a committed transaction, or
+/// have to work around them.
 pub(crate) fn sees_locks(op: &PartitionOp) -> bool {
     matches!(
         op,

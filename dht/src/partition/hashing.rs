@@ -1,8 +1,8 @@
 //! A replica's part in the comparison by which a leader finds damaged replicas (see `crate::verify`).
 //!
-//! The leader asks all members for the hash of one slice, which begins at a cursor and is bounded in bytes. A
-//! *round* numbers one such request. If the hashes differ, it asks for a *listing*, which names the slice's
-//! items.
+//! The leader asks all members for the hash of one *slice*, which here is a part of the records that begins
+//! at a cursor and is bounded in bytes. A *round* numbers one such request. If the hashes differ, the leader
+//! asks for a *listing*, which names the slice's items.
 //!
 //! Writes go on meanwhile, so each request names a log index. For example, a request for index 12 reaches a
 //! replica that has applied 10. The replica notes it, and hashes the slice between applying 12 and 13. Had it
@@ -32,8 +32,10 @@ pub(crate) struct Hashing {
 struct RequestedSlice {
     leader: NodeId,
     round: u64,
+    /// Where it begins. `None` is the start of the records.
     from: Option<Box<DigestCursor>>,
     bytes_max: usize,
+    /// `None` until it is hashed.
     digest: Option<Digest>,
     /// Whether this leader has also asked for the first slice of a comparison. Installing a snapshot resets
     /// `Hashing`, so this is false if the records were replaced in the middle of the comparison.

@@ -1,5 +1,9 @@
-//! The revisions of collections that a rule needs. Its events only name them, so the leader holds back their
-//! compaction.
+//! Finds the collections whose history is kept only because a rule needs it.
+//!
+//! For a collection, a rule's event only names a revision, and a watch reads the changed keys from the
+//! collection's own history. The leader therefore compacts no revision that still has an event. A collection
+//! is *held* if its *own limits*, those on the size and age of any collection's history, would have compacted
+//! it. A *survey* visits the collections under a rule, and measures what is held.
 //!
 //! Invariants:
 //! 1. A collection's history counts towards a rule only while it exceeds the collection's own limits.
@@ -17,7 +21,7 @@ use store::Key;
 use store::collection::{Collection, HistoryLimits};
 use store::history::{Cause, Queue, Rule, Scope};
 
-/// How many events are searched for the one that precedes a collection's oldest revision.
+/// How many events are searched for a collection's last one before its compaction revision.
 const SEARCHED_EVENTS_MAX: usize = 64;
 
 /// A collection that would have been compacted without a rule.
@@ -33,7 +37,9 @@ pub(crate) struct HeldCollection<'a> {
 /// What a visit of the collections under a rule has found in one replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Survey {
+    /// The log index of the last event whose revision was compacted all the same, if there is one.
     pub(crate) last_compacted_event: Option<Index>,
+    /// The history of the held collections.
     pub(crate) held_bytes: usize,
 }
 
@@ -75,21 +81,24 @@ impl Partition {
             return Vec::new();
         }
         let own_retention = ctx.config.history_retention;
+        // `young_from` is the first revision that the own limit on age would keep. It stays `None` if the
+        // rule keeps events no longer than that limit does, or if that revision is unknown.
         let mut young_from = None;
         if own_retention < Duration::from_millis(queue.rule().retention_ms)
             && let Some(old) = self.last_entry_older_than(ctx, own_retention)
-            // Otherwise the first young events were trimmed, and those that are left say nothing about that
-            // age.
+            // If events after `old` were trimmed, the first remaining one is not the first young one.
             && old >= queue.floor().index
         {
             young_from = Some(queue.first_after(old).map_or(Index::MAX, |event| event.version));
         }
+        // A client's snapshot keeps its revisions with or without the rule.
         let oldest_read = self.records.oldest_cut_revision().unwrap_or(Index::MAX);
         let held = |(name, collection): (&'a Key, &'a Collection)| {
             let by_size = collection.retention_compaction_point(own_limits(&ctx.config, collection));
             let by_age =
                 young_from.map(|from| collection.revision_from(from).unwrap_or(collection.revision()));
             let own_first = by_size.max(by_age)?.min(oldest_read);
+            // The collection is held if it still has a revision that its own limits would discard.
             let is_held = collection.revision_from(collection.compacted())? < own_first;
             is_held.then_some(HeldCollection { partition: self.id, name, collection, own_first })
         };
@@ -101,10 +110,13 @@ impl Partition {
         let oldest = queue.oldest()?.version;
         let last_lost = |(name, collection): (&Key, &Collection)| {
             let first = collection.compacted();
-            // A new collection counts as compacted too, but hardly ever at a revision of its own.
+            // No event is lost if the queue begins at or after the compaction revision. A new collection has
+            // a compaction revision too, without having lost anything, but that is hardly ever one of its own
+            // revisions.
             if first <= oldest || collection.revision_from(first) != Some(first) {
                 return None;
             }
+            // The collection's last event before `first` is the last one that is lost.
             let mut earlier = queue.back_from_version(first);
             let previous = (earlier.by_ref().take(SEARCHED_EVENTS_MAX)).find(|event| {
                 event.key == *name && (event.version < first || event.cause != Cause::CollectionChanged)
@@ -112,7 +124,8 @@ impl Partition {
             match previous {
                 // A deletion or a restore discards the earlier revisions by design.
                 Some(event) => (event.cause == Cause::CollectionChanged).then_some(event.index),
-                // It may be any of the remaining ones.
+                // The search has ended early, so the lost event may be any earlier one. The latest is
+                // assumed.
                 None => earlier.next().map(|event| event.index),
             }
         };

@@ -1,7 +1,7 @@
 //! Maintains and reads a partition's history. Every replica tracks how old its events are. The leader also
 //! proposes to discard the old ones, and answers reads.
 //!
-//! See `docs/design/watches.md`.
+//! A *step* is a log entry that sets the rules, or trims a queue. See `docs/design/watches.md`.
 //!
 //! Events have no timestamps. Instead, each replica notes in `event_ages` when it had applied which log
 //! index.
@@ -133,8 +133,9 @@ impl Partition {
         answer: CommandResult,
     ) -> CommandResult {
         let CommandResult::Evaluated(evaluated) = answer else { return answer };
-        // A repeated entry gets the result of the first. That of a lock request serves as the place too,
-        // because it still precedes the commit.
+        // A repeated entry gets the result of the first, and its own index is then not the place. The
+        // exception is a repeated lock request, whose index serves as well, because it still precedes the
+        // commit.
         let is_place = evaluated.point.version == self.records.version_at(index)
             || matches!(command, Command::Execute { action, .. } if action.keeps_locks());
         if is_place && ctx.ring_has(Capability::WholeTransactions) {
@@ -152,7 +153,7 @@ impl Partition {
         })
     }
 
-    /// It counts only the events that a watch can get without a gap.
+    /// What one rule keeps in this replica. It counts only the events that a watch can get without a gap.
     fn rule_usage(&self, ctx: &Context, queue: &Queue, survey: Survey) -> RuleUsage {
         let age_ms = |index| milliseconds(self.event_age(ctx, index));
         let compacted = survey.last_compacted_event;
@@ -164,7 +165,8 @@ impl Partition {
             events: queue.count_after(complete_after),
             bytes: to_u64(queue.bytes() + survey.held_bytes),
             oldest_age_ms: queue.first_after(complete_after).map_or(0, |event| age_ms(event.index)),
-            // A collection does not record why it was compacted.
+            // A collection does not record why it was compacted, so a compaction before the end of the
+            // retention is blamed on the limit on bytes.
             cut_by_bytes: u32::from(queue.floor().loss == Loss::Bytes || is_compacted_early),
             cut_by_memory: u32::from(queue.floor().loss == Loss::Memory),
         }

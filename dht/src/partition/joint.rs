@@ -1,4 +1,6 @@
-//! One partition's side of a joint commit at the leader. `replication::joint` brings the partitions together.
+//! One partition's side of a joint commit, at the leader of their shared log. `replication::joint` brings the
+//! partitions together, and `store::records::joint` plans the entry. `JointParticipant` shows that planner a
+//! partition's records, its undecided entries, and the keys for which older requests wait.
 
 use super::reservations::WaitingWrite;
 use super::{AttemptCaller, Partition};
@@ -47,7 +49,8 @@ impl Partition {
         self.pending.holds.is_active()
     }
 
-    /// Appends this partition's part of a joint entry. `caller` gets the result if the part has the verdict.
+    /// Appends this partition's part of a joint entry. Only the decision partition's part has the
+    /// transaction's outcome, and `caller` gets that as its result.
     pub(crate) fn propose_part(&mut self, ctx: &mut Context, caller: AttemptCaller, part: JointPart) {
         self.propose(ctx, caller, Command::Joint(Box::new(part)));
     }

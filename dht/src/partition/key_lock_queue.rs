@@ -9,12 +9,17 @@
 //!
 //! - The lock of a holder, which the replica's state (`records`) shows.
 //! - A *claim*: a lock that is not held yet, but that an undecided entry or an older waiting request asks
-//!   for.
-//! - A reservation (`reservations`).
+//!   for. This is unrelated to a leader's claim in gossip.
+//! - A reservation (`reservations`). It delays a request for `lock_age_max` at most. The request is then
+//!   *overdue*, and only a *long* turn, one that may last longer than that, still delays it.
 //!
 //! For example, transaction 20 holds `a`, and 30 and then 10 ask for it. The queue is 10, 30. When the
 //! release of 20's locks is proposed, the request of 10 is proposed right behind it, and its claim keeps 30
 //! waiting.
+//!
+//! A joint commit that has to wait stays in `replication::joint`, and leaves only a placeholder in this
+//! queue, which claims its keys. `LockRequest::claim`, `wake_claims` and the methods at the end of the file
+//! mean only these placeholders by "claim".
 //!
 //! The queue only provides fairness and saves log entries. Safety rests on the state machine (`records`),
 //! which refuses an entry that needs a locked key.
@@ -138,8 +143,8 @@ impl LockQueue {
         }
         let position = self.renew(ctx.now, caller)?;
         let mut request = self.waiting.remove(position);
-        // An attempt without an answer might have been applied, for all that the gateway knows. So the
-        // earlier one is rejected.
+        // The gateway has to assume that an attempt without an answer may have been applied. So the earlier
+        // attempt is rejected.
         let busy = AttemptResult::Rejected(Rejection::Busy);
         match caller.attempt.cmp(&request.caller.attempt) {
             Ordering::Greater => {
@@ -363,8 +368,9 @@ impl Partition {
         })
     }
 
-    /// Whether all claims on a key come from requests behind a long turn. Those wait for its end, and a
-    /// single write or a shared lock that waited behind them could fail meanwhile.
+    /// Whether a request may overtake the claims on a key, because all of them come from requests that wait
+    /// for the end of a long turn. A single write or a shared lock need not wait for that end, and could run
+    /// out of time behind those requests.
     fn passes_claims(&self, ctx: &Context, request: &LockRequest, key: &Key, mode: LockMode) -> bool {
         let queue = &self.pending.locks;
         let Some(turn_us) = self.pending.reservations.long_turn(ctx, key, request.seniority.started_us)
@@ -520,9 +526,10 @@ impl Partition {
 }
 
 impl Partition {
-    /// Keeps the place of a joint commit that has to wait. Like a lock request, it delays younger requests
-    /// for its keys, has younger holders aborted, and is dropped if it waits for too long.
+    /// Adds the placeholder of a joint commit that has to wait. Like a lock request, it delays younger
+    /// requests for its keys, has younger holders aborted, and is dropped if it waits for too long.
     pub(crate) fn add_claim(&mut self, ctx: &mut Context, number: u64, accesses: Accesses) {
+        // This action is never proposed. It only gives the placeholder its keys and its age.
         let action = Action::Conclude(Box::new(Conclusion {
             tx: None,
             participants: Vec::new().into(),
@@ -553,7 +560,7 @@ impl Partition {
         self.pending.locks.waiting.iter().any(|request| request.claim.is_some())
     }
 
-    /// Removes a claim. The requests that have waited behind it go on at the next `grant_locks`.
+    /// Removes a placeholder. The requests that have waited behind it go on at the next `grant_locks`.
     pub(crate) fn remove_claim(&mut self, number: u64) {
         self.pending.locks.waiting.retain(|request| request.claim != Some(number));
     }

@@ -1,4 +1,5 @@
-//! Looks up plain keys in one replica of a partition, and lists them until the ring has `Capability::Scan`.
+//! Looks up plain keys in one replica of a partition. It also lists them in pages, for rings whose upgrade is
+//! not finished, and which therefore lack `Capability::Scan`.
 //!
 //! A transaction with a write intent may already have committed in another partition, so its key is reported
 //! as locked. The caller learns its true state by an ordinary read.

@@ -1,4 +1,4 @@
-//! What one replica contributes to a *listing*, the list of all collections in the cluster.
+//! What one replica contributes to a *listing*, the list of all collections in the ring.
 //!
 //! For a listing, one node asks every node for the collections of the partitions that it leads
 //! (`admin::listing`), and each builds its reply with the functions here.

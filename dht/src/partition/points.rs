@@ -101,8 +101,8 @@ impl Partition {
         caller.respond(ctx, AttemptResult::Point(point));
     }
 
-    /// Whether `txn::recovery` has to look at this partition: it has locks, orphans, or commit ids that no
-    /// timer will forget.
+    /// Whether `txn::recovery` has to look at this partition. That is so if it has key locks, commit ids that
+    /// no timer will forget, or decisions of committed transactions whose coordinator is gone (*orphans*).
     #[inline]
     pub(crate) fn needs_survey(&self) -> bool {
         !self.records.has_no_locks()

@@ -126,9 +126,10 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
 /// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees,
 /// whatever the undecided entries do.
 ///
-/// An undecided write may change a key's size first. So a key's bytes count as freed only if it is *pinned*:
-/// the transaction succeeds only while the key has its current revision. For example, `a` has 10 bytes and
-/// `b` has 50, and both are pinned. Putting 30 bytes into `a` and deleting `b` adds 30 bytes and frees 60.
+/// An undecided write may change a key's size first. So a key's bytes count as freed only if the transaction
+/// *pins* the key, in the sense that it succeeds only while the key has its current revision. For example,
+/// `a` has 10 bytes and `b` has 50, and both are pinned. Putting 30 bytes into `a` and deleting `b` adds 30
+/// bytes and frees 60.
 fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
     let Some(txn) = edit.txn() else { return false };
     let equalities = txn

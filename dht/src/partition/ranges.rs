@@ -1,15 +1,19 @@
-//! A leader's part in transactions that list plain keys: their listings, the checks of their ranges, and
-//! their aborts before a cut.
+//! A leader's part in transactions that list plain keys.
 //!
-//! A sweep serves the partitions in which nothing is in the way, and leaves out the others. The gateway then
-//! sends the same scan to each of those, and it waits here.
+//! A range of plain keys lies in all partitions, so it cannot be locked. Instead, a transaction's *listing*
+//! is a scan that also returns each partition's read point. During the commit, a second scan, the *check*,
+//! makes sure in each partition that the range is unchanged since then. The transaction takes effect when its
+//! check begins, which is before its decision. So a cut must not fall between the two, and aborts it.
+//!
+//! A sweep serves both scans in the partitions in which no write intent is in the way, and leaves out the
+//! others. The gateway then sends the same scan to each of those, and it waits here.
 //!
 //! Invariants:
 //! 1. A check passes only if the change log proves that no key of a range has changed since its read point,
 //!    and no other transaction has a write intent there.
 //! 2. A check waits only for younger transactions, which recovery aborts, so there is no deadlock.
-//! 3. A listing waits for the write intents that it finds on arrival. That is only for progress: one that is
-//!    applied after the read point fails the check, even if the listing has seen it.
+//! 3. A listing waits for the write intents that it finds on arrival. That is only for progress: an intent
+//!    that is applied after the read point fails the check, even if the listing has seen it.
 //! 4. No cut has an undecided transaction that has listed keys and may have checked them.
 //!
 //! Source: `docs/design/transactions.md`, "Listing plain keys".
@@ -31,7 +35,7 @@ use store::key::LISTING_FLAG;
 use store::{Command, Key, TxId};
 
 /// The most changes that one check compares with its ranges in a partition. Beyond that it fails, as after a
-/// gap.
+/// *gap*, which means that the change log has forgotten changes since the read point.
 const COMPARED_CHANGES_MAX: usize = 1 << 18;
 /// The work of one such comparison.
 const COMPARISON_WORK_BYTES: usize = 8;
@@ -46,7 +50,7 @@ pub(crate) enum RangeVerdict {
     Awaits(BTreeSet<TxId>),
 }
 
-/// The page with which a check reports a changed key.
+/// The page with which a check reports a changed key. An empty page means that nothing has changed.
 pub(crate) fn page_of_change(key: Key) -> ScanPage {
     ScanPage { found: vec![Found::unresolved(key)], ..ScanPage::default() }
 }
@@ -56,12 +60,13 @@ pub(crate) fn page_of_change(key: Key) -> ScanPage {
 pub(super) struct BlockedScan {
     pub(super) caller: AttemptCaller,
     scan: Scan,
+    /// The transactions whose locks it waits for.
     awaited: BTreeSet<TxId>,
     since: Time,
 }
 
 impl BlockedScan {
-    /// The age of its transaction, if that may abort younger ones.
+    /// The age of its transaction, if that may abort younger ones. A listing may do so only in a retry.
     fn started_us(&self) -> Option<u64> {
         match self.scan.role.as_ref()? {
             ScanRole::Listing(reservation) => Some(reservation.as_ref()?.turn.started_us),
@@ -89,14 +94,18 @@ impl Partition {
         let mut changed = None;
         for range in &check.ranges {
             let since = range.points.get(self.id);
+            // `passed` is the part of the range that the listing has covered. The search ends at the first
+            // changed key in that part, or at the limit.
             let changes = since.and_then(|since| self.records.changes_since(since, self.log.chosen()));
             let is_last = |key: &&Key| {
                 compared += 1;
                 compared > COMPARED_CHANGES_MAX || range.passed.contains(key)
             };
             changed = match changes.map(|mut keys| keys.find(is_last)) {
+                // No key has changed, but one may be about to.
                 Some(None) => self.older_intent(check, &range.passed, &mut awaited),
                 Some(Some(key)) if range.passed.contains(key) => Some(key),
+                // The limit was reached, or there is a gap.
                 Some(Some(_)) | None => {
                     ctx.totals.range_gaps += 1;
                     Some(&range.passed.from)
@@ -127,8 +136,8 @@ impl Partition {
             return None;
         }
         for (key, tx) in self.records.intents_in(span).filter(|(_, tx)| Some(*tx) != check.tx) {
-            // Of two that have the same age, neither waits. One that is releasing its locks waits for nothing
-            // itself.
+            // Of two transactions with the same age, neither waits for the other. The check does wait for an
+            // older one that is releasing its locks, because that one waits for nothing itself.
             if self.records.started_us(&tx) <= Some(check.started_us) && !self.is_finishing(tx) {
                 return Some(key);
             }
@@ -137,8 +146,9 @@ impl Partition {
         None
     }
 
-    /// Serves a scan of this partition that has a role, once the leader is confirmed.
+    /// Serves a transaction's listing or check in this partition, once the leader is confirmed.
     pub(super) fn scan_for_transaction(&mut self, ctx: &mut Context, caller: AttemptCaller, scan: Scan) {
+        // A repeated attempt takes over the wait of the earlier one.
         let mut waiting = self.pending.blocked_scans.iter_mut();
         if let Some(earlier) = waiting.find(|earlier| earlier.caller.is_same_operation(caller)) {
             earlier.caller = caller;
@@ -215,14 +225,15 @@ impl Partition {
         !self.records.has_no_locks() && self.records.undecided_listings(self.id).next().is_some()
     }
 
-    /// Proposes the aborts that a pin needs. A cut cannot wait for those transactions, because its hold
-    /// delays their conclusions. The aborts pass the holds of other cuts, which cannot have pinned this
-    /// partition either.
+    /// Proposes to abort the undecided transactions that have listed keys, so that this partition can be
+    /// pinned. A cut cannot wait for those transactions, because its hold delays their conclusions. The
+    /// aborts bypass the holds of other cuts, which cannot have pinned this partition either.
     pub(crate) fn abort_listings(&mut self, ctx: &mut Context) {
         if self.records.has_no_locks() && self.log.last() == self.log.chosen() {
             return;
         }
         let mut undecided: BTreeSet<TxId> = self.records.undecided_listings(self.id).collect();
+        // The undecided entries may abort such a transaction already, or take the locks of a further one.
         for (_, command) in self.undecided_commands() {
             if let Command::Abort { tx } = command {
                 undecided.remove(tx);

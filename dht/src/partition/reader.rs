@@ -1,15 +1,17 @@
-//! Reads a scan from a group of local replicas, in slices.
+//! Reads one page of a scan from a *group* of this node's replicas, in slices.
 //!
-//! This is a k-way merge: a heap has the next key of each replica, and the page always takes the first. So it
-//! reads hardly any key that is not in the page, and opens a cursor only in the replicas that have such a
-//! key. A group that searches, or is of a collection, has one replica, whose index may supply the keys
-//! instead.
+//! `read_slice` has four ways to read. A scan that is sorted by a field goes to `ordered`, and one that
+//! measures folders to `usage`. A plain count comes from the sizes of the records' subtrees
+//! (`count_subtrees`). Any other scan visits its keys (`merge`).
 //!
-//! Work is counted in bytes, so that stepping to a key and filtering a value have one measure.
+//! That is a k-way merge: a heap has the next key of each replica, its *head*, and the page always takes the
+//! first. So it reads hardly any key that is not in the page, and opens a cursor only in the replicas that
+//! have such a key. For example, with the heads `a`, `c` and `x`, a page of two keys never opens the third
+//! replica. If the group has only one replica, an index may supply the keys instead.
 //!
 //! Invariants:
 //! 1. The page covers every match of the group up to its `next` bound, as `messages::scan` defines it.
-//! 2. Each slice moves that bound, unless it searches for an order without an index.
+//! 2. Each slice moves that bound, except in a sorted scan without an index, which has to see all keys first.
 //! 3. A key that a committed transaction has written is unresolved until its lock is released, except in a
 //!    stale read.
 
@@ -47,6 +49,7 @@ pub(crate) const PLAIN_WEIGHT: usize = 4;
 /// A key as a scan sees it.
 enum Visited<'a> {
     Plain(KeyView<'a>),
+    /// `None` if the key was not present at the revision being read.
     Collection(Option<VersionRef<'a>>),
 }
 
@@ -83,7 +86,7 @@ struct Head<'a> {
     key: &'a Key,
     is_reversed: bool,
     replica: &'a Partition,
-    /// The position of the replica's cursor, once it has one.
+    /// The place of the replica's cursor in the list of `merge`, once it has one.
     cursor: Option<usize>,
 }
 
@@ -116,13 +119,13 @@ enum Source {
     Unchosen,
     /// All keys of the span.
     Range,
-    /// These keys, which are sorted.
+    /// The candidates from an index, which are sorted.
     Index(Candidates),
-    /// The ranks in an index, which each slice chooses again.
+    /// In a sorted scan: an index that has the order. Each slice chooses that index again.
     Ranks,
-    /// An index has supplied ranks, but no longer does, so the page ends.
+    /// In a sorted scan: an index has supplied ranks, but can no longer be used, so the page ends.
     Exhausted,
-    /// All keys of the span, of which those with the first ranks are kept.
+    /// In a sorted scan without an index: all keys of the span, of which those with the first ranks are kept.
     Search(Box<Search>),
 }
 
@@ -148,6 +151,7 @@ impl Slice<'_> {
         work_bytes > self.ctx.config.find_slice_bytes() * VALUE_SLICES_MAX
     }
 
+    /// Without a filter, every value matches, except that only JSON documents can be sorted by a field.
     #[inline]
     fn matches(&self, scan: &Scan, value: ValueRef<'_>) -> bool {
         match self.filter.get() {
@@ -202,7 +206,8 @@ impl Reader {
 
     /// Whether its page can be merged with those of other groups before it is done.
     pub(crate) fn can_end_early(&self) -> bool {
-        // Sums would be worthless, because the other groups have gone beyond that end.
+        // A sum cannot be cut back to the bound at which another group has stopped, and a search knows its
+        // first matches only at its end.
         !self.scan.shows.has_sums() && !matches!(self.source, Source::Search(_))
     }
 
@@ -220,6 +225,7 @@ impl Reader {
 
     /// The page, after at least one slice.
     pub(crate) fn finish(mut self) -> ScanPage {
+        // The last folder is left to the next page, together with the unresolved keys in it.
         if self.has_excess_folder()
             && let Some((folder, _)) = self.page.folders.pop()
         {
@@ -299,6 +305,7 @@ impl Reader {
             self.page.count += counted.count;
             return true;
         }
+        // Internal keys, which begin with this byte, are not counted.
         span.end_before(&Key::new(&[RESERVED]));
         let (end, mut count, mut uncertain) = (span.end(), 0, Vec::new());
         for p in group {
@@ -306,6 +313,8 @@ impl Reader {
             if self.scan.at != At::Current {
                 continue;
             }
+            // A write intent may be committed. Its key is left unresolved, and the gateway adds it to the
+            // count.
             for (key, lock) in p.records.locks_in(&span) {
                 *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
                 let exists = p.records.lookup(key).record.is_some();
@@ -328,6 +337,7 @@ impl Reader {
         true
     }
 
+    /// Chooses between an index and the whole span, unless that is done.
     fn choose_source(
         &mut self,
         ctx: &Context,
@@ -348,6 +358,7 @@ impl Reader {
         }
     }
 
+    /// Reads one slice from the chosen source.
     fn read_source(
         &mut self,
         ctx: &Context,
@@ -372,7 +383,7 @@ impl Reader {
             match &candidates.end {
                 _ if !has_read_candidates => self.source = Source::Index(candidates),
                 None => self.has_read_all = true,
-                // The list was cut short.
+                // The list was cut short, so the next slice asks the index for the keys after it.
                 Some(end) => {
                     self.scan.advance_to(end);
                     self.source = Source::Unchosen;
@@ -435,8 +446,10 @@ impl Reader {
         let mut cursors: Vec<Peekable<I>> = Vec::new();
         while let Some(mut head) = heads.peek_mut() {
             let (key, replica) = (head.key, head.replica);
-            // The span changes within a slice only when a folder is passed.
+            // A listing shows a folder by its first key, and then moves the span's start beyond the folder.
+            // The heads that are still in that folder are *passed*, and are skipped.
             let is_passed = self.scan.folders.is_some() && !self.scan.span.contains(key);
+            // Each slice visits at least one key (invariant 2).
             let has_moved = !cursors.is_empty();
             if (slice.work_left == 0 && has_moved) || (self.is_full() && !is_passed) {
                 let bound = self.scan.bound_before(key);
@@ -477,6 +490,7 @@ impl Reader {
         let work_bytes = value.map_or(0, |value| slice.work_of(&self.scan, value));
         let is_locked = self.scan.at == At::Current
             && matches!(visited, Visited::Plain(state) if state.is_write_locked());
+        // A deferred key is not filtered here, but goes into the page as unresolved.
         let is_deferred = is_locked || slice.is_too_slow(work_bytes);
         if !is_deferred {
             slice.work_left = slice.work_left.saturating_sub(work_bytes);
@@ -498,6 +512,7 @@ impl Reader {
         }
         let is_in_folder = folder.is_some();
         let wants_value = self.scan.shows == Shows::Values && !is_in_folder;
+        // A value that exceeds a whole page is left to the gateway too.
         let is_unresolved = is_deferred || (wants_value && value_bytes > self.scan.budget.bytes_max);
         let item = visited.item(key, wants_value && !is_unresolved);
         let ttl = if is_in_folder || self.scan.collection().is_some() {
@@ -508,6 +523,7 @@ impl Reader {
         let found = Found { item, value_bytes, ttl, is_unresolved };
         self.page_bytes += self.scan.entry_bytes(&found);
         self.page.found.push(found);
+        // This key proves that its folder exists, so the folder's other keys are skipped.
         if is_in_folder && !is_unresolved {
             self.scan.pass(key);
         }

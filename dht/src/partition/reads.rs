@@ -66,10 +66,10 @@ pub(super) enum ReadTarget {
     /// sends its commit, the partition needs only the ids after 100 to tell. The duration says how much
     /// longer than usual those ids are to be kept.
     Point(Duration),
-    /// Like `Point`, for a transaction that has reserved keys of a *collection*, a named key space with
-    /// etcd's data model. The reply waits for the transaction's turn at those keys.
+    /// Like `Point`, for a transaction that has reserved keys of a collection. The reply waits for the
+    /// transaction's turn at those keys.
     ReservedItems(Box<ItemTurn>),
-    /// A query of the keys outside collections.
+    /// A query of plain keys.
     Keys(Box<KeyQuery>),
     /// A scan of this partition, or of a collection in it.
     Find(Box<Scan>, Dialect),
@@ -99,8 +99,7 @@ pub(super) enum ReadTarget {
     /// The partition's position, and the latest repair of a replica. From these, an incremental backup learns
     /// whether anything has changed.
     Progress,
-    /// The page after this position of the data of a *standby*, a cluster that refuses clients and applies
-    /// another's backups.
+    /// The page of a standby's data after this position.
     StandbyPage(Box<Option<BackupPosition>>),
     /// The leader's own read before it proposes the expiries of keys and leases that were due at this time.
     Expiry(Time),
@@ -278,7 +277,8 @@ impl Partition {
             }
 
             // Reads for backups and restores.
-            // The gateway asks again, and `begin_pin` then logs the abort.
+            // A transaction that has listed keys is undecided, so the state must not be pinned. The gateway
+            // asks again, and `begin_pin` then logs that transaction's abort.
             ReadTarget::Pin(_) if self.has_undecided_listing() => {
                 caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             }
@@ -318,7 +318,7 @@ impl Partition {
             | ReadTarget::Point(_)
             | ReadTarget::TxStatus(_)
             | ReadTarget::CommitStatus(_) => self.records.is_restoring(),
-            // The cluster's own collection, which has the users, stays open.
+            // The ring's own collection, which has the users, stays open.
             ReadTarget::Query(collection, _) | ReadTarget::LoggedRenewal(collection, _) => {
                 self.records.is_closed(collection)
             }

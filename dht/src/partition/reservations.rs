@@ -187,7 +187,8 @@ impl Queue {
         if !write.is_overdue {
             return self.has_at_least_older(1, write.started_us);
         }
-        // A commit can conflict and queue up, whereas a single write would fail.
+        // An overdue commit still waits for a long turn, because its transaction can take a conflict and
+        // queue up. An overdue single write goes ahead, because it would fail instead.
         write.is_commit && self.long_turns(ctx, write.started_us).next().is_some()
     }
 
@@ -208,6 +209,8 @@ impl Reservations {
 
     /// Whether a reservation of a plain key, or of a range with it, delays a write.
     pub(super) fn delays(&self, ctx: &Context, key: &Key, write: WaitingWrite) -> bool {
+        // A range follows the rule of `Queue::delays`: an overdue write waits only if it is a commit, and
+        // only for a long turn.
         let is_in_range =
             || ctx.reserved_ranges.last_before(key, write.started_us, write.is_overdue).is_some();
         self.queues.get(key).is_some_and(|queue| queue.delays(ctx, write))

@@ -1,11 +1,14 @@
 //! Reads one replica's matches in the order of a field.
 //!
-//! An index has them in that order, apart from the keys that it may not list under their value, which are
-//! merged in. Without its contents, the reader searches the whole span and keeps the first matches.
+//! An index has them in that order, apart from the *unlisted* keys, which it may not list under the value
+//! that the scan reads (`candidates`). Each slice ranks those, and merges them in. If no index can be used,
+//! the reader *searches*: it visits the whole span, and keeps the matches with the first ranks.
 //!
 //! Invariants:
-//! 1. Each entry's key is its rank. A locked key has an entry for each of its two values that may match.
-//! 2. A page's bound contains no key outside the span, although the index may have others.
+//! 1. Each entry of the page has its rank in place of its key. A locked key has an entry for each of its two
+//!    values, the stored one and the write intent, that may match.
+//! 2. A page's bound is a rank, and so contains a key. That is never a key outside the span, although the
+//!    index may have such keys.
 
 use super::{LOOKUP_WORK_BYTES, PLAIN_WEIGHT, Reader, Slice, Source, Visited};
 use crate::context::Context;
@@ -95,6 +98,8 @@ impl Reader {
                 .as_ref()
                 .is_some_and(|(index, terms)| self.walk_index(slice, state, field, index, terms));
             *work_left = slice.work_left.min(*work_left).saturating_sub(STEP_WORK_BYTES);
+            // The index has served this slice. If it has not, a page that it has begun ends, and a new page
+            // is searched instead.
             if let (true, Some((index, _))) = (has_moved, chosen) {
                 filter.name(index, &self.scan, &mut self.page.plan);
                 self.page.plan.indexed_reads += u32::from(is_first);
@@ -119,7 +124,8 @@ impl Reader {
         *work_left = (slice.work_left * weight).min(*work_left);
     }
 
-    /// The ranks under which a key is offered (invariant 1). `work_bytes` gets the work of finding them.
+    /// The ranks of a key's stored value and of its write intent (invariant 1). `work_bytes` gets the work of
+    /// finding them.
     fn ranks_of(
         &self,
         slice: &Slice<'_>,
@@ -136,7 +142,8 @@ impl Reader {
         let [stored, written] = [visited.value(), written].map(|value| {
             let value = value?;
             *work_bytes += value.as_bytes().len();
-            // The gateway would otherwise have to read every key that any transaction has locked.
+            // A locked key's values are filtered here already. Otherwise the gateway would have to read every
+            // key that any transaction has locked.
             if lock.is_some() && !slice.is_too_slow(slice.work_of(&self.scan, value)) {
                 *work_bytes += slice.work_of(&self.scan, value);
                 if !slice.matches(&self.scan, value) {
@@ -163,8 +170,8 @@ impl Reader {
         }
     }
 
-    /// The unread ranks of some keys in the order of the scan, or `None` if that takes too long. Adds the
-    /// work to `work_bytes`.
+    /// The ranks of these keys that the scan has yet to return, in its order, or `None` if ranking them takes
+    /// too long. Adds the work to `work_bytes`.
     fn rank_all<'k>(
         &self,
         slice: &Slice<'_>,
@@ -187,7 +194,8 @@ impl Reader {
         Some(ranked)
     }
 
-    /// Reads on in an index. Returns false if the index has not helped to pass any rank.
+    /// Reads one slice from an index. Returns false if the index was of no use: it has too many unlisted
+    /// keys, or too many keys outside the span.
     fn walk_index(
         &mut self,
         slice: &mut Slice<'_>,
@@ -206,8 +214,8 @@ impl Reader {
         let Some(ranked) = self.rank_all(slice, state, field, &unlisted, &mut overhead_bytes) else {
             return false;
         };
-        // Each slice ranks those keys again, so it gets as much else done, and is charged for them
-        // afterwards.
+        // Each slice ranks the unlisted keys again. To make up for that, it may do at least as much other
+        // work, and is charged for the ranking only afterwards.
         let work_before = slice.work_left;
         slice.work_left = work_before.max(overhead_bytes);
         let listed = in_order(index.ranked(terms, self.scan.unread()), self.scan.is_reversed);
@@ -216,8 +224,8 @@ impl Reader {
         has_moved
     }
 
-    /// Visits the terms and keys that an index has `listed`, and the unlisted keys with their ranks, in one
-    /// order.
+    /// Visits the terms and keys that an index has `listed`, and the `unlisted` keys with their ranks, in one
+    /// order. Returns whether the scan has advanced.
     fn merge_ranks<'k>(
         &mut self,
         slice: &mut Slice<'_>,
@@ -228,6 +236,8 @@ impl Reader {
         let visits_max = overhead_bytes_max(slice.ctx) / STEP_WORK_BYTES;
         let is_reversed = self.scan.is_reversed;
         let mut ranked = ranked.into_iter().peekable();
+        // `head` is the index's next usable entry, `last` the rank that was visited last, and `passed` the
+        // number of the index's entries that were skipped.
         let (mut head, mut last, mut passed) = (None::<(Key, &Key)>, None::<Key>, 0);
         loop {
             while head.is_none()
@@ -242,7 +252,8 @@ impl Reader {
                     passed += 1;
                     slice.work_left = slice.work_left.saturating_sub(STEP_WORK_BYTES);
                 } else {
-                    // It cannot end at the entry that it has reached (invariant 2).
+                    // Too many entries were skipped. The slice ends after the last visited rank, because the
+                    // entry that it has reached may be outside the span (invariant 2).
                     last.iter().for_each(|rank| self.scan.pass(rank));
                     return last.is_some();
                 }
@@ -288,6 +299,7 @@ impl Reader {
             self.page.plan.keys_read = keys_read + 1;
             slice.work_left = slice.work_left.saturating_sub(work_bytes);
         }
+        // The matches move into `first_matches`, which keeps only those that fit into the page.
         self.page_bytes = 0;
         search
             .first_matches

@@ -1,4 +1,5 @@
-//! Measures one replica's folders, by passing each in a few steps.
+//! Measures the keys and bytes in each folder of one replica. A `Meter` adds up whole subtrees of the
+//! records, so a folder takes only a few steps however many keys it has. Keys in no folder are *loose*.
 //!
 //! Invariant: a key that a transaction is writing is not measured, but left unresolved, except in a stale
 //! read.
@@ -29,6 +30,7 @@ impl Reader {
         self.has_read_all = if let Some(collection) = collection {
             self.measure_with(collection.meter(&span, self.page.revision), core::iter::empty(), work_left)
         } else {
+            // Internal keys, which begin with this byte, are not measured.
             span.end_before(&Key::new(&[RESERVED]));
             let locks = (self.scan.at == At::Current).then(|| replica.records.locks_in(&span));
             let written = locks.into_iter().flatten().filter(|(_, lock)| lock.intent != Intent::Keep);
@@ -65,10 +67,13 @@ impl Reader {
                 continue;
             }
             let folder = self.scan.folder_of(key);
+            // A loose key is passed alone, because the next key may begin a folder.
             if folder.is_none() && self.scan.folders.is_some() {
                 self.page.loose.add(meter.pass_key());
                 continue;
             }
+            // This passes the rest of the folder, or of the span if there are no folders, but stops at the
+            // next locked key.
             let end = folder.and_then(|folder| KeyRange::prefix(folder).end());
             let steps_max = (*work_left / METER_STEP_WORK_BYTES).max(1);
             let mut steps = steps_max;
@@ -92,8 +97,8 @@ impl Reader {
         }
     }
 
-    /// Whether the last folder is one too many. A page is full only then, so that it ends between two
-    /// folders.
+    /// Whether the last folder exceeds the budget. A page is full only once it has begun that folder, which
+    /// `finish` then drops, so that the page ends between two folders.
     pub(super) fn has_excess_folder(&self) -> bool {
         let (folders, budget) = (to_u64(self.page.folders.len()), self.scan.budget);
         folders > 1 && (folders > budget.keys_max || self.page_bytes > budget.bytes_max)
