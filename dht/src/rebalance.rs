@@ -71,8 +71,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How often a leader tells future members that it leads (a *hint*), since a hint can be lost and the leader
 /// can change.
 const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
-/// A periodic *sweep* checks all pending partitions again, this many at a time. All at once would take longer
-/// than a write on a LAN.
+/// In this file, a *sweep* is the periodic pass that checks all pending partitions again. It takes this many
+/// at a time. All at once would take longer than a write on a LAN.
 const SWEEP_SLICE_PARTITIONS: usize = 64;
 const SWEEP_SLICE_PAUSE: Duration = Duration::from_millis(2);
 
@@ -110,7 +110,7 @@ pub(crate) struct Rebalancer {
     /// When the next leader hints are due.
     next_hint: Time,
     /// For each pending partition, the targets to which its last step could not send a replica, usually for
-    /// lack of room. They get `NoRoom` with the next leader hints.
+    /// lack of room. Those targets get `NoRoom` with the next leader hints.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
     /// Since when each partition's move has been waiting for a target to get room. Only partitions that have
     /// all their members are listed, because only their moves can be cancelled.
@@ -310,7 +310,7 @@ impl Rebalancer {
 
     /// Takes the next step towards a partition's target members. If it has them already, only the leadership
     /// may have to move. Otherwise this starts the missing snapshots, and proposes a new membership as soon
-    /// as the log allows one.
+    /// as the log allows one. A joined partition is first released from its shared log.
     fn rebalance(
         &mut self,
         ctx: &mut Context,
@@ -331,6 +331,7 @@ impl Rebalancer {
         };
         let Move { present, targets, .. } = &planned;
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
+        // `moves_wait_until` is set after a cut has failed, so that moves do not spoil the next attempt too.
         if awaits_backup(ctx, p, present)
             || (ctx.now < ctx.moves_wait_until && can_wait(ctx, present, targets))
         {
@@ -343,7 +344,8 @@ impl Rebalancer {
             return RebalanceProgress::Done;
         }
         if p.log.shared_log().is_some() {
-            // A shared log changes no members, and has one leader for all its partitions.
+            // A shared log changes no members, and has one leader for all its partitions. So a partition that
+            // needs other members, or has an override, has to return to its own log.
             let is_placed = present.len() == targets.len() && needs_only_leader(ctx, present, targets);
             if is_placed && p.records.placement_override().is_empty() {
                 return RebalanceProgress::Done;
@@ -366,7 +368,8 @@ impl Rebalancer {
         self.change_members(ctx, replicas, transfers, &planned, blocked_since)
     }
 
-    /// Passes the leadership of a shared log to the member that should have it.
+    /// Passes the leadership of a shared log to the member that should have it. A *dormant* log, whose
+    /// members hold no partition together, needs no particular leader.
     fn balance_shared_log(
         &mut self,
         ctx: &mut Context,
@@ -402,6 +405,7 @@ impl Rebalancer {
         if !p.log.is_serving() || overrides::is_proposed(p) {
             return ControlFlow::Break(RebalanceProgress::Pending);
         }
+        // The steps of a dispute may change the members or the leader, which needs the partition's own log.
         if is_disputed && p.log.shared_log().is_some() {
             replicas.release(ctx, id);
             return ControlFlow::Break(RebalanceProgress::Pending);
@@ -655,6 +659,7 @@ impl Rebalancer {
         };
         missing.sort_by_key(|n| fullness_if_no_room(n));
         for to in missing {
+            // This target responds, but cannot store a replica now, for example because its disk is full.
             if !ctx.member(to.id).takes_replicas() {
                 self.unplaced.entry(id).or_default().push(*to);
                 continue;

@@ -71,7 +71,7 @@ struct Oversized {
 /// The compactions and trims that this node has asked for, and the timer of its passes.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
-    /// The partition of each one that is not answered yet.
+    /// The partition of each such request that is not answered yet.
     in_flight: Vec<PartitionId>,
     next_pass: Time,
 }
@@ -185,8 +185,10 @@ impl Reclaim {
         gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
     }
 
-    /// Starts compactions that bring the histories which a rule holds towards `bytes_max` in total, but none
-    /// below its collection's own limits. Returns whether there were any.
+    /// A rule's events only name the revisions of collections, so the rule *holds* those revisions back from
+    /// compaction (`partition::held`). This starts compactions that bring the histories of such collections
+    /// towards `bytes_max` in total, but none below its collection's own limits (`own_first`). Returns
+    /// whether it has started any.
     pub(crate) fn compact_held(
         &mut self,
         ctx: &mut Context,
@@ -275,7 +277,7 @@ fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
 /// The highest cap under which sizes, given in ascending order, add up to at most `total` (max-min fairness).
 ///
 /// For example, the sizes 10, 50 and 90 with a total of 100 get the cap 45: the first keeps its 10, and the
-/// others share the rest.
+/// others share the rest. The result is `usize::MAX` if all sizes fit as they are.
 pub(crate) fn fair_share(ascending: impl ExactSizeIterator<Item = usize>, total: usize) -> usize {
     let (mut left, count) = (total, ascending.len());
     for (done, size) in ascending.enumerate() {

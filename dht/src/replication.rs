@@ -7,6 +7,9 @@
 //! iteration sends them together, with one leadership check for all reads. The submodules add elections,
 //! shared logs, admission, memory limits and persistence.
 //!
+//! A shared log is a `Partition` too, without records and under an id of its own (`shared`). So a
+//! `PartitionId` in this file may name one. `get` finds it, but `iter` leaves it out.
+//!
 //! `ctx.journal` collects the next batch for the write-ahead log, and exists only on a durable node.
 //!
 //! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one
@@ -104,6 +107,7 @@ pub(crate) struct Replicas {
     /// The leaders of partitions of which this node is a target member, but not a member yet.
     leader_hints: BTreeMap<PartitionId, NodeRef>,
 
+    /// What this node knows of its shared logs, apart from the logs themselves, which are in `all`.
     sharing: Sharing,
 
     // Elections.
@@ -140,7 +144,7 @@ pub(crate) struct Replicas {
     /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and
     /// wait to be sent together with another entry.
     finishes: FinishTimers,
-    /// The joint commits that wait for a key or a hold.
+    /// The joint commits that wait for a key, or for the end of a cut's hold.
     joint: JointQueue,
     /// The partitions with proposals or reads for the next flush.
     flush_queue: FlushQueue,
@@ -235,8 +239,8 @@ impl Replicas {
         }
     }
 
-    /// Drops all replicas and fails their pending requests. A node that has stopped for good keeps them on
-    /// disk.
+    /// Drops all replicas and fails their pending requests. They are also erased from the WAL, unless the
+    /// node has stopped (`Phase::Left`).
     pub(crate) fn clear(&mut self, ctx: &mut Context) {
         if ctx.phase != Phase::Left
             && let Some(journal) = &mut ctx.journal
@@ -382,6 +386,7 @@ impl Replicas {
         self.recovering.remove(&id);
         self.usage.replace(replica.counted, ReplicaUsage::default());
         replica.fail_pending(ctx);
+        // The shared log's leader has to release a partition whose replica is gone.
         if replica.log.shared_log().is_some() {
             self.sharing.tend_at(ctx.now);
         }
@@ -455,6 +460,7 @@ impl Replicas {
         if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
             self.change(id, |replica| replica.propose_finishes(ctx));
         }
+        // A joint commit needs the replicas of several partitions, so it cannot be passed to one of them.
         if let PartitionOp::Execute(seq, Action::ConcludeJointly(commit)) = op {
             return self.on_joint_commit(ctx, (id, seq), caller, commit);
         }
@@ -682,6 +688,7 @@ impl Replicas {
         {
             ctx.emit(Event::InvariantViolated(id, invariant));
         }
+        // The same holds for the release from a shared log, which a stopped replica needs.
         if !core::mem::replace(&mut replica.is_stopped, true) && replica.log.shared_log().is_some() {
             self.sharing.tend_at(ctx.now);
         }
@@ -720,6 +727,7 @@ impl Replicas {
                 self.notices.push(PartitionNotice::Changed(id));
             }
             ReplicaEvent::NeedsSnapshot(node) => {
+                // A joined partition that is only slightly behind gets its entries from the shared log.
                 if !self.awaits_shared_log(ctx, id) {
                     self.notices.push(PartitionNotice::NeedsSnapshot(id, node));
                 }
@@ -731,6 +739,7 @@ impl Replicas {
     /// Takes up a leader's duties, once the first entry of this node's term is decided.
     fn on_elected(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(replica) = self.all.get_mut(id) else { return };
+        // A joined partition has held no election and needs no tick. Its shared log has both.
         let has_own_log = replica.log.shared_log().is_none();
         ctx.totals.elections_won += u64::from(has_own_log);
         // `led_until` is when this node's last term ended, and lies in the far future during a term.
@@ -816,6 +825,7 @@ impl Replicas {
     /// Campaigns in a partition whose election is due, unless this node reaches no quorum, a large message is
     /// still in transit, or it could not win now, for example because its disk has stalled.
     fn campaign_or_postpone(&mut self, ctx: &mut Context, id: PartitionId) {
+        // A shared log whose members hold no partition together needs no leader.
         if self.is_dormant(id) {
             return self.end_election(id);
         }

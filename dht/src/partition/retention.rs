@@ -22,7 +22,8 @@ impl Partition {
         self.log.retained_bytes().saturating_sub(self.proposed_bytes)
     }
 
-    /// Whether every member can catch up from the log, and that takes fewer bytes than a snapshot.
+    /// Whether every member can catch up from the log, and that takes no more bytes than a snapshot. For a
+    /// shared log, that means the snapshots of all its partitions (`joined_bytes`).
     #[inline]
     pub(crate) fn is_log_cheaper(&self) -> bool {
         self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes() + self.joined_bytes)

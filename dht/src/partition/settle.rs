@@ -1,7 +1,7 @@
-//! A replica's background work, which grows with the data and so is spread over many turns of the event loop.
-//! Also says which requests have to wait for that work, for the leader's admission control.
+//! A replica's background work, which grows with the data and so is spread over many slices. Also says which
+//! requests have to wait for that work, for the leader's admission control.
 //!
-//! One turn is a slice, and has a budget of *steps*. A replica is *settled* when none of this work is left:
+//! A slice has a budget of *steps*. A replica is *settled* when none of this work is left:
 //!
 //! - The records store the tombstones of large deletions. Such a deletion in a collection takes effect at
 //!   once, and the collection `is_deleting` until its tombstones are stored.
@@ -48,8 +48,7 @@ impl Partition {
     }
 
     /// Whether the leader should turn an action away for now because of background work. `work_bytes`
-    /// estimates the CPU cost of applying it. An *edit*, which is an action that changes a collection, waits
-    /// in three cases:
+    /// estimates the CPU cost of applying it. An edit of a collection waits in three cases:
     ///
     /// - It compacts the history while a watcher is still getting a large revision.
     /// - It would step over many deleted keys at once ([`Partition::scan_awaits_deletions`]).

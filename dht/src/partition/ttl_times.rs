@@ -1,12 +1,13 @@
-//! Tells a replica's records when the entries that concern TTLs were written (`store::expiry::starts`), also
-//! across a restart.
+//! Tracks when the log entries that start or renew TTLs were written, also across a restart. A replica's
+//! records keep these times (`store::expiry::starts`), so that a new leader need not restart the TTLs in
+//! full.
 //!
-//! An entry counts as written when it is applied here. One from the WAL counts from the wall-clock time of
-//! its record, so the time for which the node was down passes for its TTLs.
+//! An entry counts as written when it is applied here. An entry that is replayed from the WAL counts from the
+//! wall-clock time of its record, so the time for which the node was down passes for its TTLs.
 //!
 //! The keys that have expired meanwhile still exist until a leader has logged their expiry. So the first
-//! leader after a restart or a lost quorum *catches up*: it turns clients away until then, unless it proposes
-//! no round of expiries for [`CATCH_UP_MAX`].
+//! leader after a restart or a lost quorum *catches up*: it turns clients away until it has expired those
+//! keys. It serves them anyway once [`CATCH_UP_MAX`] has passed without a new round of expiries.
 //!
 //! Source: `docs/design/collections.md`, "Times of expiry".
 
@@ -30,16 +31,17 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 enum CatchUp {
     #[default]
     Done,
-    /// It has applied no entry since the outage, so the partition may have had no leader yet.
+    /// The replica has applied no entry since the outage, so the partition may have had no leader yet.
     Due,
-    /// It ends at this running time, unless a round of expiries comes first.
+    /// The catch-up ends at this running time. Each round of expiries before then extends it.
     Until(Time),
 }
 
-/// What a replica has from its WAL.
+/// The times that a replica has read from its WAL, and the state of its catch-up.
 #[derive(Debug, Default)]
 pub(super) struct TtlTimes {
-    /// When the unapplied entries were written. The ballot tells an entry from a later one at its index.
+    /// When the unapplied entries were written, in milliseconds: by the wall clock during a replay, and in
+    /// running time after it. The ballot distinguishes an entry from one that later replaces it at its index.
     written: BTreeMap<Index, (Ballot, i64)>,
     catch_up: CatchUp,
 }
@@ -87,6 +89,7 @@ impl Partition {
         let Some(event) = ttl_event(entry) else { return };
         match self.take_written_time(index, entry).or(now.map(event_time_ms)) {
             Some(time_ms) => self.records.note_ttl_event(event, index, time_ms),
+            // The entry's time is unknown, and the older times would make its TTLs end too early.
             None => self.records.forget_ttl_starts(),
         }
     }
@@ -123,8 +126,8 @@ impl Partition {
     pub(super) fn update_ttl_times(&mut self, ctx: &Context, has_applied: bool) {
         self.records.assume_ttl_starts(self.log.chosen(), event_time_ms(ctx.running_time));
         if has_applied && self.records.has_ttls() && !ctx.ring_has(Capability::ExpiringLeases) {
-            // A leader of release 0.9 may have renewed a TTL lease without logging it. The first entry of its
-            // successor tells every replica by when.
+            // A leader of release 0.9 may have renewed a TTL lease without logging it. Any such renewal came
+            // before the first entry of its successor, so every applied entry counts as a renewal.
             self.records.note_ttl_event(
                 TtlEvent::Renewal,
                 self.log.chosen(),
@@ -149,8 +152,8 @@ impl Partition {
     }
 }
 
-/// Whether an operation is served while the leader catches up, because it sees no key, or something else
-/// waits for it.
+/// Whether an operation is served while the leader catches up, because it reads no key that may have expired,
+/// or because other work, such as a transaction or a backup, waits for it.
 pub(super) fn is_served_while_catching_up(op: &PartitionOp) -> bool {
     if let PartitionOp::Query(collection, query) = op {
         return matches!(query, Query::Renew(_)) || collection.is_ring_collection();

@@ -126,7 +126,7 @@ impl Partition {
     }
 
     /// If this write is a retry whose first copy is still undecided, lets the caller wait for that entry.
-    /// Returns whether it is.
+    /// Returns whether the caller now waits.
     pub(crate) fn join_proposal(&mut self, caller: AttemptCaller, seq: SessionSeq) -> bool {
         self.pending.proposals.join(ProposalKey::Seq(seq.session, seq.seq), caller)
     }

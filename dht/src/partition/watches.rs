@@ -49,7 +49,7 @@ pub(super) struct ParkedWatch {
 /// indexes plus an offset.
 #[derive(Clone, Copy, Debug)]
 struct Origins {
-    /// The version after which the *ring* (the cluster) has started, which need not be 0.
+    /// The version after which the ring has started, which need not be 0.
     ring: Index,
     /// The version at which the last forced recovery has continued, if there was one. Such a recovery
     /// restarts a partition that has lost its quorum, and may lose writes.

@@ -1,9 +1,9 @@
 //! Chooses the changes of members for a disputed partition. At the partition's leader, the rebalancer asks
 //! `next_step` before it moves such a partition.
 //!
-//! A member *stays* if it is a target, or at least a holder of whichever partition. Any other member is about
-//! to lose its replica, for example because it is being taken out of the cluster. It is *leaving* if it can
-//! still vote, and *down* if not.
+//! A member *stays* if it is a target, or at least is still one of the ring's holders. Any other member is
+//! about to lose its replica, for example because it is being taken out of the cluster. It is *leaving* if it
+//! can still vote, and *down* if not.
 //!
 //! A new member gets a copy of the leader's replica. Let A, B and C be the members, with A as the leader, and
 //! let only C be right. If D replaced C in the usual way, all members would agree on the damage, and the

@@ -28,9 +28,9 @@ const SPREADING_TRANSFERS_PER_ROUND_TRIP: u32 = 2;
 /// A shorter round trip counts as this long. Otherwise a LAN would see hundreds of elections at once, which
 /// delay all partitions.
 const PACED_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
-/// A leader whose disk hangs is *stuck* after this many times `disk_stall_after`. If the other disks had
-/// become slow together with its own, gossip would have reported that by then. A write that has waited so
-/// long can still succeed within its deadline.
+/// A leader whose disk has hung for this many times `disk_stall_after` hands over even to a less reliable
+/// quorum (`is_worth_an_election`). If the other disks had become slow together with its own, gossip would
+/// have reported that by then. A write that has waited so long can still succeed within its deadline.
 const STUCK_FACTOR: u32 = 3;
 
 /// The leadership transfers that this node has started.
@@ -242,7 +242,7 @@ fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
     let is_stuck =
         ctx.is_disk_hanging() && ctx.is_sync_slower_than(ctx.config.disk_stall_after * STUCK_FACTOR);
     // A leader that must go always hands over. Otherwise a quorum has to vote without delay
-    // (`Vote::Reliably`). If this node is stuck, a quorum whose syncs are not overdue (`Vote::Now`) is
-    // enough. One of its disks may just have recovered from a stall.
+    // (`Vote::Reliably`). If this node's disk has hung for long (`is_stuck`), a quorum whose syncs are not
+    // overdue (`Vote::Now`) is enough. One of its disks may just have recovered from a stall.
     must_go || ctx.has_quorum(&p.log, Vote::Reliably) || (is_stuck && ctx.has_quorum(&p.log, Vote::Now))
 }

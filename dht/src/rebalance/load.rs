@@ -189,8 +189,8 @@ impl LoadBalancer {
         }
     }
 
-    /// A busy collection fills its own messages, and its leader has to be free to move. So its partition uses
-    /// no shared log.
+    /// Keeps the busy partitions that this node leads out of shared logs. Such a partition has enough writes
+    /// to fill its own messages, and its leadership has to be free to move.
     fn keep_busy_in_own_logs(&mut self, ctx: &Context, replicas: &mut Replicas) {
         self.activity.retain(|id, activity| {
             let Some(p) = replicas.get(*id).filter(|p| p.log.is_leader()) else { return true };
@@ -202,8 +202,8 @@ impl LoadBalancer {
                 return true;
             }
             replicas.release_for_long(ctx, *id);
-            // The partition's next leader measures the load. If that finds none and rejoins, the old rate
-            // must not release the partition a second time.
+            // The rate of a partition that was joined is forgotten, because its next leader measures the load
+            // anew. If that leader finds none and rejoins, the old rate must not release the partition again.
             !is_joined
         });
     }

@@ -3,9 +3,9 @@
 //!
 //! A node normally takes replicas until 85 % of that limit is used, and the rest is its *reserve*. There are
 //! two exceptions. A node that has restarted empty may have held more than that, so the reserve is *open*
-//! until its replicas are restored (`node::filling`). And a *promise* is room that a node sets aside when it
-//! accepts a fuller node's offer of a replica (`super::shedding`). *Overhead* is the memory that timers and
-//! the allocator add to the data.
+//! until its replicas are restored (`node::filling`). And a *promise*, which here has nothing to do with
+//! Paxos, is room that a node sets aside when it accepts a fuller node's offer of a replica
+//! (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
 //!
 //! Invariants:
 //! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted
@@ -64,6 +64,7 @@ pub(crate) enum FillStage {
 #[derive(Debug, Default)]
 pub(crate) struct Room {
     pub(crate) stage: FillStage,
+    /// Whether this node takes replicas beyond the usual 85 % (invariant 1).
     pub(crate) is_reserve_open: bool,
     promises: BTreeMap<PartitionId, Promise>,
 }

@@ -6,9 +6,8 @@
 //! `handle_timeout` finds those that are stuck. This file schedules the transfers. `transfer` has the
 //! protocol of a single one.
 //!
-//! The transfers to one node share a *lane*, the stream of snapshot messages to it, and take turns chunk by
-//! chunk. The lane's *window* limits the bytes that are not acknowledged. A *probe* is an empty chunk that
-//! asks for an ack.
+//! The transfers to one node share one lane, and take turns chunk by chunk. The lane's *window* limits the
+//! bytes that are not acknowledged. Here a *probe* is an empty chunk that asks for an ack.
 //!
 //! Partitions with the fewest copies start first. For example, all members of a partition may be leaving the
 //! cluster. The snapshot is then a *first copy*: the first on a node that stays. All lanes may share one
@@ -66,8 +65,7 @@ const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
 /// A transfer survives a silence of this many times `snapshot_timeout`. Waiting so long is cheap, because a
 /// side that gives up sends `SnapshotAbort`, which ends the wait.
 const OUTAGE_TIMEOUTS: u32 = 15;
-/// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for
-/// new data.
+/// Chunks are built ahead until they take this many times the node's headroom.
 const AHEAD_PER_HEADROOM: usize = 2;
 /// The chunks are dropped when new data has shrunk the headroom so far that they take more than this many
 /// times their limit.
@@ -141,10 +139,11 @@ impl Purpose {
     }
 }
 
-/// The pause after a failed transfer.
+/// The pause after a failed transfer, before the same partition may be sent to the same node again.
 #[derive(Clone, Copy, Debug, Default)]
 struct TransferBackoff {
     until: Time,
+    /// The failures in a row, each of which doubles the pause. A refusal resets it.
     failures: u32,
     fault: Option<TransferFault>,
 }

@@ -46,6 +46,7 @@ struct IncomingTransfer {
     receiver: IncomingSnapshot,
     /// Identifies this transfer's chunks in the WAL of a durable node.
     stream: Option<Stream>,
+    /// The size of the data that has arrived. A key that was sent again counts once.
     bytes: usize,
     began: Time,
     last_chunk_at: Time,
@@ -221,6 +222,7 @@ impl SnapshotTransfers {
         from: NodeRef,
         (partition, transfer): (PartitionId, u64),
     ) {
+        // A memory-only node opens no stream, so its 0 is never used.
         let stream_id = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
         let stream = ctx
             .journal

@@ -43,13 +43,14 @@ impl<'a> RuleQueues<'a> {
         newest.and_then(|rule| usize::try_from(rule.bytes_max).ok()).unwrap_or(usize::MAX)
     }
 
-    /// An upper bound for the history of [`RuleQueues::held_collections`], which visits no collection.
+    /// An upper bound for the history of [`RuleQueues::held_collections`]. Unlike that list, it is computed
+    /// without visiting any collection.
     pub(crate) fn held_bytes_max(&self) -> usize {
         let of_collections = self.queues.iter().filter(|(_, queue)| queue.rule().scope == Scope::Collections);
         of_collections.map(|(p, _)| p.records.collections().history_bytes()).sum()
     }
 
-    /// The collections whose compaction the rule holds back.
+    /// The collections whose compaction the rule holds back, because its events refer to their old revisions.
     pub(crate) fn held_collections(&self, ctx: &Context) -> Vec<HeldCollection<'a>> {
         self.queues.iter().flat_map(|(p, queue)| p.held_collections(ctx, queue)).collect()
     }

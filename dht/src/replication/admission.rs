@@ -8,6 +8,9 @@
 //! and then *pauses* such work to serve its other inputs. Inputs that cause work wait in the *backlog*
 //! meanwhile (`super::backlog`), and `run_backlog` admits them later.
 //!
+//! A joined partition takes no large or expensive write. Such a write waits until the partition is released
+//! from its shared log (`release_for`).
+//!
 //! A transaction is *long* if its conditions cover so many keys that checking them takes several slices
 //! (`super::compares`). It returns to the backlog after each slice, as an `Input::Comparison`.
 
@@ -121,7 +124,8 @@ fn without_reservation(mut op: PartitionOp) -> PartitionOp {
 }
 
 impl Replicas {
-    /// Bytes of the inputs that wait for a time slice, and of reservations.
+    /// Bytes of the inputs that wait for a time slice or for a release from a shared log, and of
+    /// reservations.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.backlog.bytes() + self.handovers.large_bytes + self.usage.reservation_bytes
     }

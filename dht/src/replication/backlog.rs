@@ -52,12 +52,13 @@ struct Waiting {
     work_bytes: usize,
 }
 
+/// The work that was done since the last pause, of either light or heavy inputs.
 #[derive(Debug, Default)]
 struct Slice {
     began: Time,
     work_bytes: usize,
     is_used_up: bool,
-    /// Only the shortest pause follows it.
+    /// Whether only the shortest pause follows this slice, because a long comparison is short of time.
     is_urgent: bool,
     /// The end of the pause. It is set at the first timeout after the slice, which shows how long the slice
     /// took.

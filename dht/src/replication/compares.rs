@@ -29,8 +29,7 @@ const NOTE_BYTES: usize = 32;
 /// The most long comparisons that wait in a partition. Each slice visits them all.
 const WAITING_MAX: usize = 16;
 
-/// The transaction of an attempt that may compare ranges, with the name of its *collection*, the key space
-/// that it runs in.
+/// The transaction of an attempt that may compare ranges, with the name of its collection.
 fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
     if let PartitionOp::Execute(_, action) = op {
         let (collection, edit) = action.edit_mut()?;

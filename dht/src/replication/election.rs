@@ -72,7 +72,7 @@ impl Replicas {
     /// `RandomUnlessFirst`, it does so only on the member that is best placed to lead. Otherwise it starts
     /// after a random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
-        // A joined member holds no elections.
+        // A member of a joined partition holds no elections, because the shared log elects its leader.
         let needs_timer = |replica: &&Partition| {
             !replica.is_stopped
                 && (replica.log.shared_log().is_none() || !replica.log.is_member(&ctx.process))
@@ -154,6 +154,7 @@ impl Replicas {
         } else {
             return false;
         }
+        // No TTL can expire without a quorum, so the next leader has to catch up on them (`ttl_times`).
         for partition in self.partitions_of(id) {
             if let Some(replica) = self.all.get_mut(partition) {
                 replica.note_outage();

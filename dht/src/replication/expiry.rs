@@ -40,6 +40,7 @@ impl Replicas {
     /// the next leader need not restart them in full. Returns whether the handover may go ahead. If not, the
     /// caller tries again later.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
+        // A shared log hands over all its partitions. Each is asked, even after one has had to wait.
         if id.is_shared_log() {
             let waiting = self
                 .partitions_of(id)

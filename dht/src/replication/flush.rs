@@ -44,7 +44,7 @@ enum CheckKind {
     Retry,
 }
 
-/// The timer of the oldest thrifty check that may be unanswered.
+/// The timer of the oldest thrifty check that may be unanswered. At `due`, all members are asked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ThriftyCheck {
     id: u64,
@@ -121,6 +121,8 @@ impl Replicas {
         }
         self.resume_joint_commits(ctx);
         self.replicate_proposals(ctx);
+        // Joined partitions have only added their proposals to a *draft*, the next entry of their shared log.
+        // Proposing the drafts queues those logs, which another round then replicates.
         while self.propose_drafts() || !self.flush_queue.proposed.is_empty() {
             self.replicate_proposals(ctx);
         }

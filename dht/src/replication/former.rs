@@ -26,7 +26,7 @@ use store::Records;
 /// The remains of the former replicas.
 #[derive(Debug, Default)]
 pub(super) struct FormerReplicas {
-    /// The replicas with pins, without their indexes.
+    /// The replicas with pins. Their logs and secondary indexes are freed.
     pinned: BTreeMap<PartitionId, Vec<Partition>>,
     /// The collections of each replica, with the time until which they are reported, oldest first.
     collections: VecDeque<(Time, Vec<CollectionSummary>)>,
@@ -84,6 +84,7 @@ impl Replicas {
                 self.former.collections.push_back((ctx.now + ctx.timeout(Timing::AdminReply), collections));
             }
         }
+        // A pin needs only the records.
         replica.log.truncate_log(0);
         let Some(counted) = usage_of_pins(&replica) else {
             return replica.discard_records(&mut ctx.garbage);

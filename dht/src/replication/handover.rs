@@ -1,8 +1,9 @@
 //! Holds clients' writes during a handover: a planned change of a partition's members or leader, which takes
-//! one or two round trips.
+//! one or two round trips. Joining a shared log and being released from it count as handovers too.
 //!
-//! To *hold* an attempt is to keep it unanswered in memory. A leader's log is *sealed* once it has proposed
-//! the next membership, and takes no further entry.
+//! To *hold* an attempt is to keep it unanswered in memory, which has nothing to do with a cut's hold. A
+//! leader's log is *sealed* once it has proposed the next membership, a join or a release, and takes no
+//! further entry.
 //!
 //! Without this, the node would reject the attempt, and the gateway would ask the other members in turn. Over
 //! long links that takes far longer than the change.
@@ -29,7 +30,8 @@ use std::collections::BTreeMap;
 const ROUND_TRIPS_MAX: u32 = 4;
 /// The same for a change between a partition's own log and a shared one, whose steps also wait for syncs.
 const LOG_CHANGE_ROUND_TRIPS_MAX: u32 = 12;
-/// The most attempts that one node holds. They are small, so this also bounds their memory.
+/// The most attempts that one node holds. That also bounds their memory, except for the large writes of
+/// `hold_large_write`, which have a limit in bytes.
 const HELD_MAX: usize = 256;
 
 /// One partition's planned change: the time at which it is overdue, and the attempts that wait for it.
@@ -82,6 +84,7 @@ impl Replicas {
         members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default()
     }
 
+    /// Holds the attempts that find the partition without a leader during the next `wait`.
     fn hold_for(&mut self, ctx: &Context, id: PartitionId, wait: Duration) {
         // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try
         // elsewhere.
@@ -93,7 +96,9 @@ impl Replicas {
         self.handovers.next_timeout = Some(self.handovers.next_timeout.map_or(until, |at| at.min(until)));
     }
 
-    /// Holds a write of any size while its partition is released, so that the gateway need not send it again.
+    /// Holds a write that is too large or expensive for a shared log until its partition is released, so that
+    /// the gateway need not send it again. The write is rejected if too much is held, or if the release is
+    /// overdue.
     pub(super) fn hold_large_write(
         &mut self,
         ctx: &mut Context,
@@ -187,7 +192,7 @@ impl Replicas {
         self.handovers.large_bytes -= large_bytes;
         for (caller, op) in held {
             self.handovers.held_count -= 1;
-            // The handover is removed by now, so the attempt is not held again.
+            // The handover is removed by now, so it does not hold the attempt again.
             self.on_attempt(ctx, id, caller, op);
         }
     }

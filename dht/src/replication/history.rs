@@ -29,8 +29,10 @@ impl Replicas {
         RuleUsage::totals(self.iter().flat_map(|replica| replica.rule_usages(ctx)))
     }
 
-    /// Renews the surveys from the partition at position `first` on, until it has visited `collections_max`.
-    /// Returns the position at which to continue.
+    /// A *survey* notes, for status reports, how much history of collections a rule keeps in one replica.
+    /// This renews the surveys from the partition at position `first` on, until it has visited
+    /// `collections_max` collections. Returns the position at which to continue, which is 0 after the last
+    /// partition.
     pub(crate) fn renew_surveys(&mut self, ctx: &Context, first: usize, collections_max: usize) -> usize {
         let mut visited = 0;
         for (position, id) in ctx.partitions.all().enumerate().skip(first) {

@@ -1,9 +1,13 @@
 //! Serves joint commits at the leader of a shared log: proposes each as one entry, lets it wait, or declines
 //! it.
 //!
-//! `store::records::joint` computes the entry. A commit that has to wait leaves a claim in the lock queue of
-//! each of its partitions. Whatever changes such a partition wakes its claims, and the next flush tries those
-//! commits again, oldest first.
+//! `store::records::joint` computes the *plan*, which is the entry's parts. If the commit cannot be one
+//! entry, for example because its partitions use different logs, the leader *declines* it, and the
+//! coordinator commits in two phases.
+//!
+//! A commit has to wait while another transaction is in the way, or while a cut holds one of its partitions.
+//! It then leaves a *claim*, here a place in the lock queue, in each of its partitions. Whatever changes such
+//! a partition *wakes* its claims, and the next flush tries those commits again, oldest first.
 //!
 //! Invariants:
 //! 1. Nothing is proposed in a commit's partitions between its plan and its entry.
@@ -11,8 +15,8 @@
 //!    so its coordinator may go on in two phases.
 //! 3. A waiting commit has had no effect, and is answered only from here.
 //! 4. It waits only for what a lock request of its age would wait for, for undecided entries and for holds.
-//! 5. Its entry follows the earlier proposals of all its partitions. Its places count those, so a watcher
-//!    would wait for them if a failover lost them and kept the entry.
+//! 5. Its entry follows the earlier proposals of all its partitions. The transaction's places are indexes
+//!    after those proposals, so a watcher would wait for them if a failover lost them and kept the entry.
 //!
 //! Source: `docs/design/transactions.md`, "Joint entries".
 
@@ -36,6 +40,7 @@ type PartitionIds = SmallVec<PartitionId, 4>;
 #[derive(Debug)]
 struct JointRequest {
     caller: AttemptCaller,
+    /// The decision partition, to whose client session `seq` belongs.
     decider: PartitionId,
     seq: SessionSeq,
     commit: Arc<JointCommit>,
@@ -44,6 +49,7 @@ struct JointRequest {
 }
 
 impl JointRequest {
+    /// The start of the transaction on the logical clock, which is the same in all participants.
     fn started_us(&self) -> u64 {
         self.commit.participants.first().map_or(0, |(_, accesses)| accesses.started_us)
     }
@@ -66,10 +72,11 @@ enum Step {
 /// operations.
 #[derive(Debug, Default)]
 pub(super) struct JointQueue {
-    /// By the age of the transaction, and the number of its claims.
+    /// By the start of the transaction, and the serial number that identifies the commit's claims.
     waiting: BTreeMap<(u64, u64), JointRequest>,
-    /// At least the partitions of those commits.
+    /// The partitions of those commits, and possibly some in which none waits any more.
     partitions: BTreeSet<PartitionId>,
+    /// The serial number that was last given to a commit's claims.
     last_number: u64,
 }
 
@@ -82,6 +89,7 @@ impl Replicas {
         caller: AttemptCaller,
         commit: Arc<JointCommit>,
     ) {
+        // The gateway has repeated a commit that is still waiting.
         if caller.attempt > 1
             && let Some(first) =
                 self.joint.waiting.values_mut().find(|other| other.caller.is_same_operation(caller))
@@ -113,6 +121,7 @@ impl Replicas {
         self.take_joint_step(ctx, request, step);
     }
 
+    /// Decides what to do with a commit now. It proposes nothing but deferred finishes.
     fn next_joint_step(&mut self, ctx: &mut Context, request: &JointRequest) -> Step {
         let JointRequest { decider, seq, ref commit, .. } = *request;
         match self.all.get(decider) {
@@ -147,8 +156,8 @@ impl Replicas {
         drop(led);
         match plan {
             Ok(parts) => {
-                // Two phases know the exceptions to the limits on memory, and fence the id before they report
-                // a full ring.
+                // A commit that does not fit is declined, and not refused. The two-phase commit knows the
+                // exceptions to the limits on memory, and fences the commit ID before it reports a full ring.
                 let adds_data = parts.iter().any(|(_, part)| part.adds_data());
                 let is_refused = adds_data && self.admit(ctx, decider, &seq, &request.action()).is_some();
                 if is_refused { Step::Decline } else { Step::Propose(parts) }
@@ -187,6 +196,7 @@ impl Replicas {
             }
             Step::Decline => {
                 ctx.totals.joint_declines += 1;
+                // A commit without participants only records the refusal in the session (invariant 2).
                 let declined = Action::ConcludeJointly(Arc::default());
                 self.pass_to_leader(ctx, decider, caller, PartitionOp::Execute(seq, declined));
             }
@@ -203,6 +213,7 @@ impl Replicas {
     /// Tries the waiting commits again whose partitions have changed, until none can proceed.
     pub(super) fn resume_joint_commits(&mut self, ctx: &mut Context) {
         while self.has_joint_commits_to_resume() {
+            // The partitions that have woken their claims, or whose replica is gone.
             let mut changed = BTreeSet::new();
             for id in core::mem::take(&mut self.joint.partitions) {
                 if self.all.get(id).is_none_or(Partition::are_claims_awake) {
@@ -212,6 +223,8 @@ impl Replicas {
                     replica.put_claims_to_sleep();
                 }
             }
+            // The partitions from which this pass removes a claim, which may unblock younger commits and lock
+            // requests.
             let mut freed = BTreeSet::new();
             for (place, request) in core::mem::take(&mut self.joint.waiting) {
                 let is_due =
@@ -237,6 +250,7 @@ impl Replicas {
         }
     }
 
+    /// Like `next_joint_step`, for a waiting commit whose claims have this `number`.
     fn next_step_after_wait(&mut self, ctx: &mut Context, request: &JointRequest, number: u64) -> Step {
         let step = self.next_joint_step(ctx, request);
         let has_claim = |id| self.all.get(id).is_some_and(|replica| replica.has_claim(number));

@@ -316,8 +316,8 @@ impl Replicas {
             || has_full_member(ctx, replica)
             || memory_bytes + self.health_room_bytes >= headroom_bytes;
         let saves_disk_reserve = should_save_disk_reserve(ctx, replica);
-        // A write waits if it may overfill a smaller member, unless it is a *release*, which frees as much as
-        // it adds. A write that adds data also waits while this process exceeds its memory limit
+        // A write waits if it may overfill a smaller member, unless it frees as much as it adds
+        // (`is_release`). A write that adds data also waits while this process exceeds its memory limit
         // (`is_growth_paused`).
         let is_delayed = (smaller_members_fit == Fit::Doubtful && !replica.is_release(action))
             || (ctx.memory.is_growth_paused && is_growth(replica, action));
@@ -364,7 +364,8 @@ impl Replicas {
             replica.log.truncate_log(0);
             self.usage.recount(replica);
             dropped += entries - replica.log.retained_entries();
-            // An entry of a shared log has many parts, so it takes several passes to drop few entries.
+            // One call drops a limited number of parts, and an entry of a shared log has many. If such a log
+            // has shrunk but is not empty, the next pass continues with it.
             let has_more = id.is_shared_log() && (1..entries).contains(&replica.log.retained_entries());
             if dropped >= TRIMMED_ENTRIES_MAX || has_more {
                 return false;
@@ -391,7 +392,7 @@ impl Replicas {
 }
 
 /// The rejection of a write for which there is no room, or `None` if it is exempt: it lets tombstones be
-/// compacted, is a release (frees as much as it adds), or fits the health room.
+/// compacted, frees as much as it adds (`is_release`), or fits the health room.
 fn rejection_when_full(
     ctx: &Context,
     replica: &mut Partition,

@@ -34,8 +34,9 @@ impl Chase {
         p.applied_bytes.saturating_sub(self.applied_before)
     }
 
-    /// Whether more was built than the snapshot's size at the start, `initial_bytes`, and ordinary puts can
-    /// explain. A put adds at most twice its logged size: once as the value, and once in the key's history.
+    /// Whether the chunks that were built exceed the snapshot's size at the start, `initial_bytes`, by more
+    /// than ordinary puts can explain. A put adds at most twice its logged size: once as the value, and once
+    /// in the key's history.
     pub(super) fn is_amplified(&self, p: &Partition, initial_bytes: usize) -> bool {
         self.built_bytes > initial_bytes + 2 * self.logged_bytes(p)
     }

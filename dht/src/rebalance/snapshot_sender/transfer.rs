@@ -122,6 +122,8 @@ impl SnapshotLane {
     }
 }
 
+/// A chunk that awaits its ack. `window_bytes` is what it takes of the lane's window, and `position` is that
+/// of its latest transmission.
 #[derive(Debug)]
 struct UnackedChunk {
     chunk: SnapshotChunk,
@@ -319,7 +321,8 @@ impl OutgoingTransfer {
         Ok(())
     }
 
-    /// Builds the next chunk of the snapshot, and returns it with its size.
+    /// Builds the next chunk of the snapshot, and returns it with its size. `None` if the records no longer
+    /// have this snapshot.
     fn build_chunk(
         &mut self,
         ctx: &Context,
