@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-/// Input may take this much in any case.
+/// The lowest value of `bytes_max`.
 const BYTES_MAX_MIN: u64 = 256 << 20;
 
 /// The most memory that one input may take: half of what a node would use by default.
@@ -61,7 +61,7 @@ pub(crate) fn read_json(text: &str) -> Result<Json, String> {
 /// Reads a file, or stdin if the path is `-`.
 pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, Diagnostic> {
     let mut bytes = Vec::new();
-    // The buffer grows by doubling, and its contents are copied once more.
+    // The limit is halved, because the buffer grows by doubling, and its contents are copied once more.
     let bytes_max = bytes_max() / 2;
     let read = match path.as_os_str().to_str() {
         Some("-") => std::io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes),

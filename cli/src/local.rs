@@ -68,8 +68,8 @@ impl ClientOptions {
         self.secret_source = settings.secret.map(|source| source.within(&directory));
         let of_secret =
             || Some(auth::nodes_token_of(self.secret_source.as_ref()?.read().ok()?.in_use().root_token()));
-        // A node keeps using the last valid version of a broken users file, and may accept another token
-        // instead.
+        // A broken users file is no error: the node keeps using its last valid version, and may accept one of
+        // the tokens that are derived from its root token or its secret.
         let users = settings.users.and_then(|path| UsersFile::read(&directory.join(path)).ok());
         let of_root =
             || Some(auth::nodes_token_of(settings.root_token.as_ref()?.token(&directory).ok()?.as_str()));

@@ -32,7 +32,7 @@ pub struct ParsedOperation {
     pub(super) keeps_value: bool,
     /// Its merge patch, if it is one.
     pub(super) merge: Option<Value>,
-    /// The same operation with byte values, for a key that was written from a file.
+    /// For a `cas`, the same operation with its strings as bytes, in case the key was written from a file.
     bytes_variant: Option<Operation>,
 }
 

@@ -44,6 +44,7 @@ async fn find_in_status<T>(
     let status = async |endpoint: String| {
         let began = Instant::now();
         let client = timeout(CONNECT_TIMEOUT, target.connect_node(&endpoint)).await.ok()?.ok()?;
+        // A node that took long to connect to is distant, and gets that much longer to answer.
         timeout(STATUS_TIMEOUT + began.elapsed(), client.status()).await.ok()?.ok()
     };
     let mut statuses: FuturesUnordered<_> = target.endpoints().into_iter().map(status).collect();

@@ -41,7 +41,7 @@ pub(super) struct Output {
     pub(super) json: Json,
     /// The header, followed by the rows.
     pub(super) table: Vec<Vec<String>>,
-    /// Messages for stderr, before the result.
+    /// Messages for stderr, before the result. Neither these nor `notes` are printed with JSON.
     pub(super) warnings: Vec<String>,
     /// Messages for stderr, after the result.
     pub(super) notes: Vec<String>,
@@ -54,7 +54,7 @@ pub(super) struct Output {
 
 /// Writes a line to stderr, ignoring errors.
 pub(super) fn print_stderr(line: impl fmt::Display) {
-    // The line may be JSON, which has no other control characters.
+    // If the line is JSON, escaping its control characters in this way keeps it valid.
     let line = escape_json_controls(without_secrets(&line.to_string()));
     // There is nowhere left to report a failure.
     let _ = writeln!(io::stderr().lock(), "{}", escape_for_terminal(line.as_bytes()));
@@ -128,7 +128,7 @@ impl Output {
         self.notes.iter().for_each(print_stderr);
     }
 
-    /// Adds the warnings of a transfer as notes. Any warning makes the exit code that of findings.
+    /// Replaces the notes with these warnings. The exit code becomes 8 if there are any, and otherwise 0.
     pub(super) fn with_findings(self, notes: Vec<String>) -> Output {
         Output { exit: if notes.is_empty() { Exit::Done } else { Exit::Findings }, notes, ..self }
     }

@@ -84,7 +84,7 @@ impl<R: Read> RecordReader<R> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordLayout {
     Jsonl,
-    /// CSV for programs, in which only formulas are guarded.
+    /// CSV for programs, in which only cells that look like formulas get a protecting apostrophe.
     Csv,
     /// CSV that a spreadsheet can open and save.
     Spreadsheet,

@@ -10,6 +10,7 @@ use std::ffi::OsString;
 
 /// How many arguments are examined for a hint. Each one costs a parse of the command line.
 const CANDIDATES_MAX: usize = 32;
+/// The commands that retire a node or discard data.
 const DRASTIC_COMMANDS: [&str; 4] = ["leave", "remove", "salvage", "dissolve"];
 
 /// Prints the error, or the help or version that clap reports as one, and returns the exit code.
@@ -71,7 +72,9 @@ fn similar_commands(error: &clap::Error) -> Option<String> {
     (!names.is_empty()).then(|| format!("a similar command is {}", names.join(" or ")))
 }
 
-/// A hint on how to pass a value, if `error` may come from parsing it as a flag or from a missing `--`.
+/// A hint on how to pass a value, if `error` may come from parsing it as a flag or from a missing `--`. It
+/// finds that value by trial: the command line is parsed again with a suspect word replaced by `1`, or with
+/// `--` before it. For example, `get -x` fails but `get 1` parses, so `-x` may be meant as a key.
 fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     let parse = |args: &[OsString]| Cli::command().try_get_matches_from(args);
     let words: Vec<_> =

@@ -5,7 +5,7 @@ use client::Client;
 use errors::Diagnostic;
 use proto::v1;
 
-/// All users, or the one with a name.
+/// The user with this name, or all users if `name` is empty.
 pub(super) async fn users(client: &Client, name: &str) -> Result<Vec<v1::User>, Diagnostic> {
     let mut all: Vec<v1::User> = Vec::new();
     loop {
@@ -19,7 +19,7 @@ pub(super) async fn users(client: &Client, name: &str) -> Result<Vec<v1::User>, 
     }
 }
 
-/// All roles, or the one with a name.
+/// The role with this name, or all roles if `name` is empty.
 pub(super) async fn roles(client: &Client, name: &str) -> Result<Vec<v1::Role>, Diagnostic> {
     let mut all: Vec<v1::Role> = Vec::new();
     loop {

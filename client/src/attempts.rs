@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! 1. A read is never reported as possibly applied.
-//! 2. Any other call is reported as not applied only if every attempt was.
+//! 2. Any other call is reported as not applied only if no attempt can have been applied. The exception is a
+//!    final refusal of an idempotent call, such as a missing key, which replaces all earlier failures.
 //! 3. A node's answer that there is no quorum, or that it is not ready, outranks a later attempt that the
 //!    deadline cut short, within those rules.
 
@@ -78,6 +79,7 @@ impl<'a> Attempts<'a> {
         failed: FailedAttempt,
         sent_token: Option<&HeaderValue>,
     ) -> Next {
+        // The token may have been renewed since. Without a token file, both sides here are `None`.
         if failed.error.is_unauthenticated()
             && self.token_file.map(Authorization::reread).as_ref() != sent_token
         {
@@ -139,6 +141,8 @@ impl Failures {
         Failures { effect, reported: None, lacked_quorum: false, not_ready: None }
     }
 
+    /// How telling an error is. A possible write ranks highest (invariant 2), and a timeout outranks only the
+    /// errors that are not named here.
     fn rank(&self, error: &Error) -> u8 {
         let is_unknown = error.outcome() == Outcome::Unknown;
         if is_unknown && self.effect != Effect::Read {

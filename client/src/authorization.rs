@@ -22,7 +22,7 @@ pub(crate) struct Authorization(Arc<Source>);
 
 enum Source {
     Fixed(Login),
-    /// The last valid content of the file, and when it was read.
+    /// A token that can change, as in a file: its last valid value, and when it was last read.
     File(TokenProvider, Mutex<(Login, Instant)>),
 }
 
@@ -88,7 +88,8 @@ impl Authorization {
         self.read_within(REREAD_INTERVAL, |login| login.header.clone())
     }
 
-    /// The header of a file as it is now. Repeating a call that was refused can then only help if it differs.
+    /// Reads the file again at once, and returns its header. Repeating a refused call helps only if it
+    /// differs.
     pub(crate) fn reread(&self) -> HeaderValue {
         self.read_within(Duration::ZERO, |login| login.header.clone())
     }

@@ -77,6 +77,7 @@ impl Client {
             .await?;
         let mut progress = response.into_inner();
         while let Some(message) = next_message(&mut progress, &node).await? {
+            // Only the last message names the file. The others show that the node is still at work.
             if !message.file.is_empty() {
                 return Ok(message);
             }
@@ -161,7 +162,8 @@ impl Client {
         &self,
         request: v1::FinishCollectionRestoreRequest,
     ) -> Result<u64, Error> {
-        // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned.
+        // This is sent as a write, because a repeated call would find the copy gone, and report a restore
+        // that has succeeded as abandoned.
         let write = self.collection_write(&request.collection, backups::FINISH_COLLECTION_RESTORE, &request);
         let write = Write { target: Target::Endpoint, ..write };
         Ok(self.write::<v1::FinishCollectionRestoreResponse>(write).await?.0.revision)

@@ -2,7 +2,9 @@
 //! ends.
 //!
 //! This happens within one attempt, below retries and routing. A call gets the response or the status that it
-//! would get on its own.
+//! would get *on its own*, as an ordinary gRPC request. A stream is cheaper, and no proxy can repeat a call
+//! on it. That matters only for writes, so a read goes on its own whenever no stream is ready, while a large
+//! write gets a stream to itself.
 //!
 //! Invariants:
 //! 1. No call waits for the response to another. Only a write waits for a stream to open, and only briefly.
@@ -26,7 +28,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// A larger call would delay those behind it.
+/// A larger call does not share a stream, because it would delay the calls behind it.
 const SHARING_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 /// A call that so many streams have not taken goes on its own.
 const STREAMS_PER_CALL_MAX: usize = 3;
@@ -65,7 +67,7 @@ struct State {
     /// The stream that calls share, and the headers with which it was opened.
     current: Option<(Arc<Queue>, Identity)>,
     paused_until: Option<Instant>,
-    /// The last stream did not open in time, so no call waits for the next.
+    /// Whether the last stream was refused or slow to open, so that no call waits for the next.
     is_doubtful: bool,
     has_called: bool,
 }
@@ -117,6 +119,8 @@ impl CallStreams {
             own.close();
             return pending.ok();
         }
+        // From here on, a large call goes on its own. It may still open the shared stream, whose success
+        // shows that streams work again.
         if let Some((queue, opened_as)) = &state.current {
             if *opened_as == identity {
                 if is_large && !queue.is_closed() {
@@ -159,7 +163,8 @@ impl CallStreams {
         let (code, is_from_node) = (refusal.code(), is_from_node(&refusal));
         let is_about_streams = matches!(code, Code::Unimplemented | Code::ResourceExhausted);
         if is_never_sent(&refusal) || is_from_node && !is_about_streams {
-            // A request of their own would meet the same, such as a node that is down or a wrong token.
+            // On their own, the calls would fail in the same way, as with a node that is down or a wrong
+            // token.
             return Answer::Failed(Box::new(refusal));
         }
         let is_lasting = matches!(code, Code::Unimplemented | Code::PermissionDenied);

@@ -80,7 +80,7 @@ fn plain(s: &v1::StatusResponse) -> String {
         ),
         format!("{} using {used} of {limit} of memory on this node", health::contents(s.keys, s.leases)),
     ]);
-    // Scripts may count the lines.
+    // This line is only for a terminal, because scripts may count the lines.
     lines.extend(s.memory.as_ref().filter(|_| !is_piped()).map(|memory| {
         let used = memory.classes.iter().filter(|class| class.bytes > 0);
         let used: Vec<_> =

@@ -218,8 +218,8 @@ impl TxnCommand {
         let answers = loop {
             match self.commit(&kv, &written, &guards).await {
                 Ok(answers) => break answers,
-                // The transaction was not applied. The stored value may be bytes from a file, so retry as
-                // bytes.
+                // A `cas` has found another value, so nothing was applied. The stored value may be bytes from
+                // a file, so each such `cas` is tried once more with its strings as bytes.
                 Err(e) if written.iter_mut().any(|w| w.is_refused_by(&e) && w.switch_to_bytes()) => {}
                 Err(e) => return Err(with_type_hint(diagnose(e.clone()), &e, None)),
             }

@@ -1,4 +1,5 @@
-//! `verify`.
+//! `verify`: has the ring compare its replicas and check its data directories, and reports the result. With
+//! `--keep`, it first ends a dispute in favour of one replica.
 
 mod differences;
 
@@ -68,7 +69,7 @@ impl Verify {
     }
 }
 
-/// Runs a verification to its end.
+/// Runs a verification to its end. The `run` 0 starts one, and later calls name the run that they poll.
 async fn verify(client: &Client) -> Result<VerifyResponse, Diagnostic> {
     let (mut run, mut last_pending) = (0, Instant::now());
     loop {

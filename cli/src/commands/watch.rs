@@ -1,4 +1,8 @@
 //! `watch`: the changes to plain keys, to a collection or to many collections.
+//!
+//! There are three kinds of watch. `follow_collection` prints the revisions of one collection. `every_change`
+//! prints each change of plain keys or of many collections, which needs a history. Without one, `follow_keys`
+//! prints the newest state of each plain key that has changed.
 
 mod every_change;
 mod printer;
@@ -131,7 +135,7 @@ impl Watch {
                 Ok(watch) => return every_change.follow(watch, format).await,
                 Err(error) if every_change.is_requested || is_resumed => return Err(diagnose(error)),
                 Err(error) if has_any_code(&error, &[errors::NO_HISTORY]) => {}
-                // Such a refusal either concerns only histories, or follows again.
+                // Either the refusal concerns only histories, or `follow_keys` gets it too and reports it.
                 Err(Error::Rejected(_)) => {}
                 Err(error) => return Err(diagnose(error)),
             }
@@ -215,14 +219,14 @@ impl Watch {
         let mut watch = kv.watch_keys(&self.prefix, filter, self.start()?).await.map_err(diagnose)?;
         print_stderr("watching plain keys");
         let mut printer = Printer::new(format, self.events, "VERSION")?;
-        // Otherwise the first line has events, as scripts expect.
+        // `--events 0` prints only the position. Otherwise the first line has events, as scripts expect.
         if self.events == Some(0) && !self.initial {
             printer.print(&[], || {
                 keys_json(&[], false, Some(watch.position()), watch.partitions_unreachable())
             })?;
         }
-        // The position moves with the writes to any keys. It is printed only if it spares a reader some
-        // events.
+        // The position also moves with writes to keys that are not watched. After the first time, it is
+        // printed only if events have been printed since the last one.
         let (mut unreachable, mut needs_position) = (0, true);
         // Without a position after the last event, the next run of a script would repeat that event.
         let mut owes_position = false;

@@ -1,4 +1,5 @@
-//! Looks for a missing key in the other key space that new users confuse it with.
+//! Hints for a key that was not found. New users confuse the plain keys with collections, above all with
+//! `etcd`, so the key is looked for on the other side. *Key space* here means either side.
 //!
 //! Invariant: it reads with the user's own permissions, and any error means no hint. So it reveals nothing
 //! that the user could not read.

@@ -136,6 +136,7 @@ async fn print_pages(
             Some(token) => end.json["next_page"] = URL_SAFE_NO_PAD.encode(token).into(),
             None => {}
         }
+        // Closes the list of items, and continues the same object with the members of the summary.
         let start = if is_empty { JSON_START } else { "" };
         print_now(&format!("{start}],{}\n", end.json.to_string().trim_start_matches('{')), format)?;
         return Ok(end.exit);

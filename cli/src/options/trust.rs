@@ -21,6 +21,8 @@ impl ClientOptions {
         self.secrets.as_ref().map(|secrets| secrets.current().backup_keys()).unwrap_or_default()
     }
 
+    /// The CAs of the credential, if the token is one. Its file is read again, since it may have been
+    /// renewed.
     fn credential_authorities(&self) -> Vec<CertificateDer<'static>> {
         let reread =
             self.token_file.iter().filter(|path| path.is_file()).filter_map(|path| read_token(path).ok());

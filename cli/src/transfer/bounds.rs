@@ -3,7 +3,7 @@
 //! The marks are in the notation, and not in the data. JSON Lines has them as white space before the closing
 //! brace of the first and the last record. CSV has quotes around the `type` of the header and of the last
 //! row. Any parser therefore reads the same records as without them. A tool such as `jq` that rewrites the
-//! records drops both, so a filtered export counts as a file of one's own.
+//! records drops both, so a filtered export is accepted like any file that is no export.
 //!
 //! Invariant: an export writes its end only after its last record has been read from the ring.
 

@@ -1,4 +1,8 @@
 //! Records as rows of CSV.
+//!
+//! `row` splits text into cells, and `header` says what they mean. A row's type can carry *marks*, which
+//! protect its cells from spreadsheets (`guard`). The quotes around the type of the header and of the last
+//! row are unrelated to those: they show that an export is whole (`bounds`).
 
 mod guard;
 mod header;
@@ -120,8 +124,8 @@ fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> 
     })
 }
 
-/// Refuses a row of an export that another program has opened in the wrong encoding and saved. The quotes
-/// show that it was saved.
+/// Refuses a row of an export that another program has opened in the wrong encoding and saved. A row whose
+/// cells are still quoted as the export wrote them was not saved again, and is accepted.
 fn check_encoding(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<(), ReadError> {
     let [key, _, is_type_quoted, _, _, key_base64, _] =
         cells.map(|cell| cell.is_some_and(|cell| cell.is_quoted));

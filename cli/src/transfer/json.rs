@@ -211,6 +211,8 @@ impl Parser {
         fields.into_record(is_consul).map(|r| Some((line, r))).map_err(|e| ReadError::new(line, e, FIX))
     }
 
+    /// Whether a record is Consul's, whose value is base64. Without `--format`, `flags` shows that. An
+    /// element of an array that could be of either kind is refused.
     fn is_consul(&self, line: u64, fields: &Fields) -> Result<bool, ReadError> {
         match (self.format, self.was_consul) {
             (Some(format), _) => Ok(format == FileFormat::Consul),

@@ -79,7 +79,7 @@ impl<R: Read> Text<R> {
     /// Moves past the first `bytes` of what [`Text::peek`] has shown.
     pub(super) fn consume(&mut self, bytes: usize) {
         let mut text = &self.decoded.as_bytes()[self.position..self.position + bytes];
-        // Most text has no line end before its last byte.
+        // A fast path: most text has no line end before its last byte, so only that byte is examined.
         if let Some((_, body @ [_, ..])) = text.split_last()
             && !body.contains(&b'\n')
             && !body.contains(&b'\r')

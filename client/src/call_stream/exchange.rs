@@ -22,9 +22,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tower_service::Service;
 
-/// How long writes wait for a stream to open. A proxy that buffers requests never lets it.
+/// How long writes wait for a stream to open. Behind a proxy that buffers requests, it never opens.
 const OPENING_WAIT_MAX: Duration = Duration::from_millis(500);
-/// A node ends a stream after ten seconds, unless it is silent.
+/// A node ends a stream after ten seconds. This limit closes the stream of a node that has fallen silent.
 const LIFETIME_MAX: Duration = Duration::from_secs(12);
 /// How long the end of a stream is awaited after its last call. Dropping it sooner would reset it.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub(super) fn run(
         let abandoned = async {
             tokio::select! {
                 _ = timeout(LIFETIME_MAX, queue.abandoned()) => {}
-                // A proxy waits for the open streams only for its grace period.
+                // After a GOAWAY, a proxy waits for the open streams only for its grace period.
                 Ok(()) = goaways.changed() => {}
             }
             queue.close();
@@ -94,7 +94,7 @@ async fn exchange(streams: &Weak<CallStreams>, transport: Transport, queue: &Arc
     }
 }
 
-/// An empty message, and then those of the queue.
+/// An empty message, which the node answers to open the stream, and then the messages of the queue.
 fn request_body(queue: Arc<Queue>) -> Body {
     let calls = stream::unfold(queue, |queue| async move {
         if poll_fn(|context| queue.poll_ready(context)).await {
@@ -143,6 +143,7 @@ async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, 
 struct Responses {
     body: Body,
     buffer: BytesMut,
+    /// Whether the node has confirmed that no proxy is in between.
     is_direct: bool,
 }
 
@@ -180,8 +181,8 @@ impl Responses {
     }
 }
 
-/// Adds the results of a message to `answers`, or to the `parts` that have arrived. Returns the count of
-/// taken calls, if it has that.
+/// Adds the results of a message to `answers`, or to the `parts` that have arrived. If the node is ending the
+/// stream, returns how many calls it has taken. It will not run the later ones.
 fn read_answers(
     message: &Bytes,
     parts: &mut BTreeMap<u64, Vec<u8>>,

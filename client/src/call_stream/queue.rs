@@ -1,4 +1,7 @@
 //! The calls of one stream, from when they are made until they have an answer.
+//!
+//! Calls are numbered from 0, and are appended to the last unsent message. The body of the HTTP/2 request
+//! takes those messages once the stream is open, and each answer names the number of its call.
 
 use super::Encode;
 use bytes::Bytes;
@@ -18,8 +21,8 @@ use tonic::Status;
 const UNSENT_MESSAGES_MAX: usize = 64;
 /// By default, nginx resets a request whose body exceeds 1 MiB, even if that is a stream.
 const PROXIED_BYTES_MAX: usize = 1_000_000;
-/// A stream takes no more calls if it has owed a response for this long. A load balancer leaves it at a
-/// silent node, and passes the health checks to the other nodes.
+/// A stream takes no more calls if it has owed a response for this long. A load balancer leaves an open
+/// stream at a node that has fallen silent, while health checks reach other nodes and do not notice.
 const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 /// The room that a new message has.
 const FIRST_BYTES: usize = 1 << 10;
@@ -38,7 +41,9 @@ pub(super) enum Answer {
 /// Why a call is not queued.
 #[derive(Debug)]
 pub(super) enum Refusal {
+    /// The stream is still opening, and this call may not wait for that.
     NotOpen,
+    /// The stream is closed, full or silent, so another one is needed.
     Closed,
 }
 
@@ -52,7 +57,9 @@ pub(super) fn unanswered(cause: &str) -> Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The response has not begun. Only writes are queued, and only with `writes_wait`.
     Opening { writes_wait: bool },
+    /// The response has begun, so calls are sent.
     Open,
 }
 
@@ -79,11 +86,12 @@ struct State {
     asked_at: Option<Instant>,
     /// Whether the last message had several calls.
     was_busy: bool,
+    /// Wakes the body of the request when there is something to send.
     sender: Option<Waker>,
 }
 
 impl State {
-    /// Forgets the calls that were not sent, and returns the callers of those from `number` on.
+    /// Forgets the calls that were not sent. Returns their callers, and those of the calls from `number` on.
     fn withdraw_from(&mut self, number: u64) -> BTreeMap<u64, oneshot::Sender<Answer>> {
         self.unsent.clear();
         self.numbered = self.sent;
@@ -157,7 +165,7 @@ impl Queue {
             }
             let added_bytes = call_bytes(path, request_bytes);
             if let Some(left) = &mut state.bytes_left {
-                // The first call would fit no other request either.
+                // A stream's first call is exempt, because it would not fit into any other request either.
                 if PREFIX_BYTES + added_bytes > *left && state.numbered > 0 {
                     return Err(Refusal::Closed);
                 }

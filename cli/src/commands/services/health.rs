@@ -1,4 +1,5 @@
-//! Runs the checks of `register`, and derives what the ring should have for its instance.
+//! Runs the checks of `register`, and derives what the ring should have for its instance: an *entry* in the
+//! collection `services` while no check is critical, and a *report* with the state of each check.
 
 use super::registration::Wanted;
 use super::thresholds::Thresholds;
@@ -35,8 +36,8 @@ fn summary(output: &str) -> &str {
 }
 
 impl Monitor<'_> {
-    /// Publishes every change of the entry and of the report. It runs beside the calls to the ring, so that
-    /// an outage delays no check.
+    /// Publishes every change of the entry and of the report, which `wanted` has in that order. It runs
+    /// beside the calls to the ring, so that an outage delays no check.
     pub(super) async fn run(&self, wanted: [watch::Sender<Wanted>; 2]) -> ! {
         let mut thresholds = vec![self.thresholds.clone(); self.checks.len()];
         let unknown =
@@ -54,7 +55,8 @@ impl Monitor<'_> {
                 }
             }
             let entry = match states.iter().find(|state| state.status == Status::Critical) {
-                // Without an output, it is still below its threshold.
+                // A check starts as critical, without an output. Until it reaches a threshold, nothing is
+                // wanted.
                 Some(failing) => {
                     (!failing.output.is_empty()).then(|| Err(summary(&failing.output).to_owned()))
                 }

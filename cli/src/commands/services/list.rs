@@ -1,4 +1,7 @@
 //! `services`: lists instances.
+//!
+//! The collection `services` has the healthy instances, including *copies* of those that were registered over
+//! HTTP. `--all` adds the registry, which has their originals and the failing instances.
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;

@@ -1,4 +1,4 @@
-//! Keeps a service's entry in step with its health.
+//! Keeps one key of a service's instance, its *entry*, in step with the instance's health.
 //!
 //! Invariants:
 //! 1. While the service is healthy, an entry that is deleted, altered or lost in an outage is restored.
@@ -112,7 +112,8 @@ impl Registration {
                 }
                 Err(e) if !self.has_registered && is_refusal(&e) => return Err(e),
                 Err(e) => {
-                    // The lease has ended before its renewal noticed.
+                    // `NotFound` means that the lease has ended before its renewal noticed, so another is
+                    // needed.
                     self.lease.take_if(|_| matches!(e, Error::NotFound(_)));
                     let problem = Some(e.to_string());
                     if problem != last_problem {

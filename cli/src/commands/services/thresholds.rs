@@ -16,8 +16,8 @@ impl Thresholds {
         Thresholds { successes_needed, failures_needed, is_healthy: false, streak: 0 }
     }
 
-    /// Records a result. Returns whether it is the check's health now, which it is not while it is below its
-    /// threshold.
+    /// Records a result. Returns false if it contradicts the current health, and too few such results have
+    /// come in a row to change that.
     pub(super) fn record(&mut self, is_healthy: bool) -> bool {
         if is_healthy != self.is_healthy {
             self.streak += 1;

@@ -112,7 +112,7 @@ impl UserEdit {
         matches!(self, UserEdit::Add { credential: true, .. } | UserEdit::Token { credential: true, .. })
     }
 
-    /// What it destroys, unless `--yes` is given.
+    /// What the command destroys, for the question. `None` if it destroys nothing, or `--yes` was given.
     pub(super) fn unconfirmed_effect(&self) -> Option<String> {
         if let UserEdit::Remove { name, yes: false } = self {
             Some(format!("removes the user {name}"))

@@ -1,4 +1,4 @@
-//! `user` on a users file.
+//! `user` on a users file, which the command reads, changes and replaces without asking any node.
 
 mod layout;
 
@@ -59,6 +59,7 @@ fn change(edit: &UserEdit, path: &Path) -> Result<Output, Diagnostic> {
     let (_lock, name) = (lock(path), edit.name());
     let former = if edit.is_add() && !path.exists() { Vec::new() } else { UsersFile::read_bytes(path)? };
     let mut file = UsersFile::parse(&former, &path.display().to_string())?;
+    // `nodes` is the token with which the nodes query each other.
     if file.nodes.is_empty() {
         file.nodes = generate_token()?;
     }
@@ -114,6 +115,7 @@ fn write(path: &Path, file: &UsersFile, former: &[u8]) -> Result<(), Diagnostic>
     let text = file.text()?;
     // Never write a file that nodes would reject.
     UsersFile::parse(text.as_bytes(), &path.display().to_string())?;
+    // The former comments and layout are kept only if the result parses to the same content.
     let is_same = |kept: &String| UsersFile::parse(kept.as_bytes(), "").is_ok_and(|parsed| parsed == *file);
     let text = layout::keep(former, &text).filter(is_same).unwrap_or(text);
     atomic_file::write(path, text.as_bytes(), Readers::Unchanged { new_mode: PRIVATE_MODE }).map_err(|e| {

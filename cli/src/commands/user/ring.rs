@@ -100,7 +100,8 @@ impl Ring {
         Ok(users(&self.client, name).await?.into_iter().find(|user| user.name == name))
     }
 
-    /// A node of the previous release would drop a prefix of collections, and report success.
+    /// Refuses a grant of `--collections` below the feature level for it, because an older node would drop
+    /// that grant and report success.
     async fn check_level(&self, request: &v1::ApplyUsersRequest) -> Result<(), Diagnostic> {
         let of_users = request.put_users.iter().flat_map(|user| &user.permissions);
         let mut all = of_users.chain(request.put_roles.iter().flat_map(|role| &role.permissions));
@@ -195,7 +196,8 @@ impl Ring {
             ..Output::new(format!("imported {}{rest}", count_text(imported, "user")), json, table)
         };
         report_where_not_in_force(&applied, &mut output);
-        // The file is expected to be in force until the nodes are restarted without it.
+        // That the nodes' users file still shadows these users is no finding. It is expected until the nodes
+        // are restarted without the file.
         if applied.unconfirmed.is_empty() && applied.without_login.is_empty() {
             output.exit = Exit::Done;
         }

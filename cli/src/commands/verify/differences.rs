@@ -1,4 +1,7 @@
-//! `verify --differences`.
+//! `verify --differences`: prints a node's reports on replicas that have differed.
+//!
+//! Replicas with equal data form a *group*. Each differing item has one content for each group, in the order
+//! of the groups' numbers.
 
 use crate::output::{Output, rows};
 use core::time::Duration;

@@ -1,4 +1,7 @@
-//! `watch` where a history is kept.
+//! `watch` on a history, which delivers every change exactly once.
+//!
+//! With `-o json`, each line has the position from which `--position` resumes. So a batch without events is
+//! also printed if it has other news, such as the end of the initial values.
 
 use super::printer::{Printer, keys_json, warn_of_reach};
 use super::recover;
@@ -64,9 +67,11 @@ fn batch_json(batch: &ChangeBatch, position: &[u8], is_whole: bool) -> Json {
 pub(super) struct EveryChange {
     pub(super) options: WatchChanges,
     pub(super) is_of_collections: bool,
-    /// Whether a flag has asked for it. Otherwise it prints and ends like a watch without a history.
+    /// Whether `--every-change` or `--collections` was given. Otherwise the prefix only happens to have a
+    /// history, and the command prints and ends like a watch without one.
     pub(super) is_requested: bool,
     pub(super) is_initial: bool,
+    /// Whether `--whole-transactions` was given.
     pub(super) is_whole: bool,
     pub(super) events_max: Option<u64>,
 }

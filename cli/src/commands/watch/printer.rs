@@ -12,6 +12,7 @@ use serde_json::{Value as Json, json};
 /// Prints events until their limit is reached or the reader has gone.
 pub(super) struct Printer {
     format: Format,
+    /// It also becomes 0 when the reader closes the pipe.
     pub(super) events_left: u64,
     pub(super) has_reader: bool,
 }

@@ -1,4 +1,7 @@
 //! Finds the header of a CSV file, and checks rows against it.
+//!
+//! The header is the first row with the columns `key` and `value`. Lines before it are *titles*, and are
+//! skipped. The delimiter is not known yet, so each line is parsed with every delimiter.
 
 use super::super::bounds::{Bounds, RING_FIELD};
 use super::super::json::{BEFORE_JSON_FIX, starts_like_json};
@@ -13,7 +16,7 @@ const KEY: usize = 0;
 const VALUE: usize = 1;
 const TYPE: usize = 2;
 const TTL: usize = 3;
-/// The exports of releases before 0.10 have only the columns before it.
+/// The exports of releases before 0.10 have only the columns before this one.
 const EXPIRES_AT: usize = 6;
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 /// How many non-empty lines may precede the header.
@@ -136,7 +139,8 @@ impl Header {
         self.is_export() && self.is_type_quoted && !self.is_key_quoted
     }
 
-    /// Adds what a record or a repeated header says about its export. Returns whether it has a mark.
+    /// Notes a row's ring in `bounds`, and its mark: a quoted type, which ends an export in a record, and
+    /// begins one in a repeated header. Returns whether the row has that mark.
     pub(super) fn observe(&self, cells: &[Cell], is_record: bool, bounds: &mut Bounds) -> bool {
         if is_record && bounds.ring.is_none() {
             let ring =
@@ -144,7 +148,7 @@ impl Header {
             bounds.observe_ring(ring.map(|cell| cell.text.as_str()));
         }
         let selected = self.select(cells);
-        // A row that lacks its last cells may have been cut.
+        // A row that lacks its last cells may have been cut off, so it does not count as the end.
         let is_filled = |column: usize| selected[column].is_some_and(|cell| !cell.text.is_empty());
         let lacks_expiry = self.indexes[EXPIRES_AT].is_some_and(|index| {
             cells.len() <= index || (cells.len() == index + 1 && is_filled(TTL) && !is_filled(EXPIRES_AT))

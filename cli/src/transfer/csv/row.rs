@@ -33,6 +33,7 @@ enum State {
     Quoted,
     /// After a quote in a quoted cell: it ends the cell unless another one follows.
     Quote,
+    /// Among the spaces after a closing quote.
     Closed,
 }
 

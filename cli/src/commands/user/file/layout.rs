@@ -45,8 +45,8 @@ fn update_item(old: &mut Item, new: &Item) {
     }
 }
 
-/// A table remembers its place in its own document, which would put it between the tables of another user
-/// here.
+/// Copies an item. A table remembers its position in the document that it comes from, which in the former
+/// file could put it between the tables of another user.
 fn without_positions(item: &Item) -> Item {
     let Some(table) = item.as_table() else { return item.clone() };
     let mut copy: Table = table.iter().map(|(key, item)| (key, without_positions(item))).collect();
