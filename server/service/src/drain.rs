@@ -33,7 +33,8 @@ pub struct Drain(Arc<State>);
 #[derive(Debug, Default)]
 struct State {
     started_at: watch::Sender<Option<Instant>>,
-    /// Read-locked by each request to leave. Before the core gets one, it is still a member.
+    /// Read-locked by each request to leave. The core is still a member until it gets the request, which
+    /// `end_if_staying` must not mistake for having given up.
     requests: RwLock<()>,
     exiting: CancellationToken,
     /// Has one receiver per [`DrainGuard`].

@@ -52,7 +52,8 @@ pub fn explain(key: &str, reply: &Reply) -> ApiError {
     unexpected(reply)
 }
 
-/// The error for an operation on `key` that the core could not complete.
+/// The error for an operation on `key` that the core could not complete. `key` is empty if the operation has
+/// none.
 #[allow(clippy::too_many_lines, reason = "it has one arm per failure")]
 pub fn failure(f: &Failure, key: &str) -> ApiError {
     let report = match f {
@@ -275,7 +276,8 @@ pub fn refusal_of(
     value: Option<&Value>,
 ) -> ApiError {
     let name = key_text(key);
-    // A collection refuses an operation without returning the value.
+    // A collection refuses an operation without returning the value, so the version and the kind of the
+    // refusal have to show whether the key exists.
     let exists = value.is_some()
         || version > 0
             && matches!(r, ChangeRefusal::Exists | ChangeRefusal::VersionDiffers | ChangeRefusal::Patch(_));
@@ -525,8 +527,8 @@ fn store_diagnostic(fault: StoreError) -> Diagnostic {
     }
 }
 
-/// Like [`collection_error`] for a transaction with these updates. One that was refused has the error of a
-/// plain key.
+/// Like [`collection_error`] for a transaction with these updates. An update that was refused gets the same
+/// error as on a plain key.
 pub fn edit_error(collection: &Key, updates: &[Update], source: CollectionError) -> ApiError {
     let CollectionError::Store(StoreError::Refused { update, refusal: reason, version }) = source else {
         return collection_error(collection, source);

@@ -3,8 +3,8 @@
 //! One task loads the collection and then follows its changes. Another makes a linearizable read of the
 //! collection's revision at short intervals. Once the copy has reached that revision, it is known to have
 //! been current when the read began, which gives its age. If there is no quorum to load from, the first copy
-//! and its age come from a stale read of any replica. That age is unknown if the replica was read from disk
-//! and has not reached a quorum since.
+//! and its age come from a stale read of any replica, which is the *seed*. That age is unknown if the replica
+//! was read from disk and has not reached a quorum since.
 //!
 //! Invariants:
 //! 1. The copy is the collection at one revision, and has every change that was acknowledged more than its
@@ -44,7 +44,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// The most keys of a stale read that starts the copy. The collections admit fewer.
 const SEED_KEYS_MAX: u64 = 400_000;
-/// The pause between two such reads, and the time that a quorum gets before a copy of unknown age is taken.
+/// The pause between two such reads. A seed of unknown age is accepted only after this time, in which a load
+/// from a quorum may succeed.
 const SEED_INTERVAL: Duration = Duration::from_secs(1);
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -73,7 +74,7 @@ struct Freshness {
 }
 
 impl Freshness {
-    /// `None` if the copy must not be used.
+    /// `None` if the copy must not be used, and `Duration::MAX` if its age is unknown.
     fn age(self) -> Option<Duration> {
         self.confirmed_at.map(|at| at.elapsed()).or(self.is_seed_age_unknown.then_some(Duration::MAX))
     }
@@ -182,6 +183,7 @@ impl<C: Contents> Follower<C> {
             was_current
         };
         if !was_current {
+            // This wakes those who wait for a copy that is not stale.
             self.contents.send_modify(|_| {});
         }
         Ok(contents)

@@ -19,10 +19,12 @@ use proto::v1;
 use store::Key;
 use tokio_util::sync::CancellationToken;
 
-/// The limits on the indexes of a ring and of one key space. A write visits all those of its key space.
+/// The limits on the indexes of a ring, and on those of one collection or of the plain keys, all of which a
+/// write visits.
 const INDEXES_MAX: usize = 256;
 const KEY_SPACE_INDEXES_MAX: usize = 32;
-/// How often the core gets the definitions again. It is replaced when its node starts over in another ring.
+/// How often the core gets the definitions again. The core is replaced when its node starts over in another
+/// ring.
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 
 fn record_key(index: &v1::Index) -> Result<Key, Diagnostic> {

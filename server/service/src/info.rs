@@ -123,7 +123,7 @@ impl ServerInfo {
     }
 
     /// Why the node is alone, if its release or its security settings are the cause. A durable node that
-    /// serves has not lost a ring.
+    /// serves is never locked out, because it has not forgotten its ring.
     pub(crate) fn lockout(&self, status: &NodeStatus) -> Option<String> {
         let is_alone = status.members_alive <= 1 && (self.disk.is_none() || !status.is_serving());
         let cause = self.peers.as_ref().filter(|_| is_alone)?.lockout()?;
@@ -150,8 +150,8 @@ impl ServerInfo {
         self.peers.as_ref().and_then(|p| p.secure())
     }
 
-    /// The identities of `age` that decrypt backups. The first also encrypts. A node without a secret has
-    /// none.
+    /// The private keys that decrypt backups, as identities of the encryption format `age`. The first also
+    /// encrypts. A node without a secret has none.
     pub fn backup_keys(&self) -> Vec<String> {
         self.access.secrets().map(|secrets| secrets.current().backup_keys()).unwrap_or_default()
     }

@@ -1,8 +1,9 @@
 //! The operations of plain keys on the keys of a collection: singly, as a call of a transaction, and in a
 //! commit.
 //!
-//! `step` computes what an operation does to a key, and `plan` leaves it to the partition instead. For
-//! example:
+//! An *item* here is a key of a collection. The node either computes what an operation does to a key
+//! (`step`), or leaves that to the partition, as part of an edit (`plan`). The log is the transaction log.
+//! For example:
 //!
 //! | call | the node | the key's log entry |
 //! |---|---|---|
@@ -81,7 +82,8 @@ pub struct ItemPlan {
     pub reads: Vec<(Key, u64)>,
     /// The edit. With a failure, its condition never holds.
     pub edit: Option<CollectionEdit>,
-    /// What finds the replies to the operations, or else the failure.
+    /// Derives the replies to the operations from the edit's result. It is the failure if the commit will be
+    /// denied.
     pub replies: Result<ItemReplies, ItemFailure>,
 }
 
@@ -183,7 +185,8 @@ impl Evaluator {
         })
     }
 
-    /// The plan of a commit that the partition is to deny. It reports a lost lock and an outdated read first.
+    /// The plan of a commit that the partition is to deny (invariant 3). If a lock is lost or a read is
+    /// outdated, the partition reports that instead of `failure`.
     fn into_denial(self, key: &Key, failure: ItemFailure) -> ItemPlan {
         ItemPlan { reads: self.reads(), edit: Some(plan::failing_edit(key)), replies: Err(failure) }
     }
@@ -225,8 +228,8 @@ impl Api {
     ) -> Result<EvaluatedItems, ApiError> {
         let (revision, stored) = loop {
             let (first, last) = steps.split_at(steps.len() / 2);
-            // The client asks again for gets that have no reply, so a response need not hold more than one in
-            // JSON may.
+            // If the values are too large, trailing gets are left out, half of the steps at a time. The
+            // client asks for them again, so such a call can use the lower size limit of responses in JSON.
             let may_shorten = !first.is_empty() && last.iter().all(ItemStep::is_get);
             let collections = self.collections().clone();
             let collections = if may_shorten { collections.for_json() } else { collections };
@@ -279,7 +282,7 @@ impl Api {
         let request =
             PointRequest { conflicts, reserved_keys, place, ..PointRequest::new(name.clone(), true) };
         match self.commit_point(None, request).await {
-            // The position must stay the same for all sendings.
+            // Only the place in the queue is taken over. The point must stay the same for all sendings.
             Ok((reserved, _)) => point.started_us = point.started_us.or(reserved.started_us),
             // The queue is long. Only the partition can deny the commit, so it goes on without a turn.
             Err(error) if error.diagnostic().code == errors::TRANSACTION_CONFLICT => {}
@@ -330,7 +333,8 @@ impl Api {
         Ok(ItemPlan { reads, edit: builder.finish(), replies: Ok(ItemReplies(sources)) })
     }
 
-    /// Applies one operation. Returns the collection's revision after it, and its reply.
+    /// Applies one operation. Returns the collection's revision after it, and its reply. The revision is 0 if
+    /// the store has refused an update.
     pub async fn apply_item(&self, name: &Key, step: ItemStep) -> Result<(u64, Reply), CollectionError> {
         let mut builder = EditBuilder::default();
         builder.add_step(&step);
@@ -361,6 +365,7 @@ impl Api {
     ) -> Result<(u64, Reply), CollectionError> {
         let change = Change::AddOnNumber { by };
         for _ in 0..COUNTER_TRIES_MAX {
+            // This adds if the key has a lease already, and otherwise only reads the key.
             let add = Txn {
                 compares: vec![plan::compare(key, Relation::NotEqual, CompareOperand::Lease(0))],
                 success: vec![Op::Update(Box::new(Update::new(key.clone(), change.clone())))],

@@ -1,6 +1,6 @@
 //! Conditional writes of one key, which is a plain key or in a collection.
 //!
-//! Invariant: both kinds are answered with the core's reply to the change of a plain key.
+//! Invariant: for both kinds, the reply has the form that the core gives to the change of a plain key.
 
 use crate::Api;
 use crate::collections::{CollectionError, TtlLeases};

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. A caller learns only of those that it may read whole.
-//! 2. Each is a notable share of all data, so a measurement that runs out of time omits some, but blames
-//!    none.
+//! 2. Each is a notable share of all data, so a measurement that runs out of time may omit some, but never
+//!    names a small one.
 
 use crate::Api;
 use crate::memory::is_nearly_full;
@@ -86,6 +86,7 @@ impl Api {
             return None;
         };
         let mut total_bytes: u64 = listed.collections.iter().map(|collection| collection.data_bytes).sum();
+        // Without a delimiter there are no folders, so this adds up all plain keys.
         self.measure_folders("", "", |_, usage| total_bytes += usage.bytes).await?;
         let bytes_min = (total_bytes / SHARE_DIVISOR).max(1);
         for c in listed.collections.iter().filter(|collection| collection.data_bytes >= bytes_min) {

@@ -1,10 +1,10 @@
-//! Lists the keys in this process's local replicas, without a quorum.
+//! Lists the keys in this process's local replicas, without a quorum, in the order of their hashes.
 //!
 //! Invariants:
 //! 1. Each call scans a bounded number of keys and returns a response of bounded size, with a cursor for the
 //!    next call.
-//! 2. A position is the hash of a key, so a cursor is never the position of a key that the caller may not
-//!    read.
+//! 2. A *position* here is the hash of a key, and could give the key away. So a cursor is never the position
+//!    of a key that the caller may not read.
 
 use super::Api;
 use super::error::{closed, explain};
@@ -89,6 +89,8 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
             Some(h)
                 if has_more && scanned >= SCANNED_MAX && h.position & !filter.cell_mask > filter.first =>
             {
+                // The next call resumes at the start of this key's cell. The condition above ensures
+                // progress.
                 found.next = Some(h.position & !filter.cell_mask);
                 return Ok(found);
             }

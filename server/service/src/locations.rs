@@ -40,6 +40,8 @@ impl Api {
         let reply = api.call_core(Request::Ring).await?;
         let Reply::Ring(mut partitions) = reply else { return Err(unexpected(&reply)) };
         let (slots, mut copies) = (status.space.factor(), Vec::new());
+        // The ring's number of replicas has changed. `pieces` keeps its original number of slots, and
+        // `copies` shows all replicas.
         if status.replication_factor != slots {
             copies = slot_ranges::merge(&partitions).iter().map(piece).collect();
             partitions.iter_mut().for_each(|view| slot_ranges::fit(&mut view.members, slots.into()));

@@ -1,5 +1,7 @@
 //! The findings about the users files, root tokens, secrets, audit logs, certificates and backups of this
 //! node and of the others, which the sampler polls.
+//!
+//! Nodes compare a *digest* of their users file and root token. It is empty at a node that requires no login.
 
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
@@ -12,7 +14,7 @@ use std::collections::BTreeMap;
 /// A difference is reported from this poll on, which leaves time to copy a file.
 const DIFFERING_POLLS_MIN: u32 = 2;
 const PROBLEM_CHARS_MAX: usize = 500;
-/// As for the warning in the log, and for the alert.
+/// A certificate is reported this long before it expires, as by the warning in the log and by the alert.
 const RENEW_BEFORE_S: i64 = 14 * 86_400;
 
 /// What a node with `--backup-to` reports about backups.
@@ -46,6 +48,7 @@ struct Seen {
     report: MemberReport,
     /// This node's digest at the last poll.
     own_digest: String,
+    /// For how many polls in a row its digest has differed from that one, or it has refused this node.
     differing_polls: u32,
     /// For how many polls in a row its secrets have differed from this node's.
     other_secrets_polls: u32,
@@ -89,7 +92,8 @@ impl MemberReports {
 
     pub(crate) fn record(&self, info: &ServerInfo, address: &str, report: MemberReport) {
         let own_digest = info.access.local_logins().digest;
-        // Nodes whose users file has no token for them always refuse each other.
+        // Nodes whose users file has no token for them always refuse each other, so a refusal then shows
+        // nothing.
         let is_known = !info.access.has_users() || info.access.nodes_token().is_some();
         let differs =
             report.has_refused && is_known || report.logins.as_ref().is_some_and(|l| l.digest != own_digest);

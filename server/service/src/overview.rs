@@ -47,8 +47,8 @@ fn is_gone(m: &MemberView) -> bool {
     m.condition.life == Life::Left || m.info.state == MemberState::Dead && !m.is_absent
 }
 
-/// The dead nodes that have left a ring with fewer nodes than replicas. The vacancies are those of the
-/// members that went last.
+/// The dead nodes that have left a ring with fewer nodes than replicas. If the ring lacks N nodes, they are
+/// among the N that have gone last.
 fn unreplaced(members: &[MemberView], replicas: usize) -> Vec<NodeRef> {
     let vacancies = replicas.saturating_sub(members.iter().filter(|m| can_take_data(m)).count());
     let mut gone: Vec<&MemberView> =

@@ -1,4 +1,4 @@
-//! Reads a plain key with its TTL, and has what the reads of many plain keys share.
+//! Reads a plain key with its TTL. It also has the page limits, the errors and the sweep that scans use.
 
 use crate::Api;
 use crate::collections::Stale;
@@ -133,7 +133,8 @@ impl Api {
         Ok(prefixes)
     }
 
-    /// Waits for the slot in which all partitions may be read.
+    /// Waits for the budget's slot for reading all partitions. If the wait fails while partitions have no
+    /// quorum, the error names that as the cause.
     pub(crate) async fn begin_listing(&self, prefix: &str, is_stale: bool) -> Result<Slot, ApiError> {
         let node = self.on_behalf_of(Caller::default());
         self.account().charge_to_plain_keys();
@@ -163,8 +164,9 @@ impl Api {
         }
     }
 
-    /// Reads a key whose transaction may have committed. A replica reports the TTL of that write only after
-    /// the lock is released, which the read brings about.
+    /// Reads a key whose transaction may have committed. A plain read waits for the outcome but returns no
+    /// TTL, and a replica reports the TTL of the new value only after the lock is released. So this
+    /// alternates between both reads until they fit together.
     async fn read_locked(&self, key: &str, locked: &KeyInfo) -> Result<Option<PlainEntry>, ApiError> {
         let (began, deadline) = (Instant::now(), self.info().settings.core.operation_deadline);
         while began.elapsed() < deadline {

@@ -33,6 +33,7 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Vec<K
     let Some(partitions) = partitions else { return Vec::new() };
     let mut leaders: BTreeSet<_> = served.values().flatten().collect();
     let count = KEYS_MAX.min(if has_leader { leaders.len() } else { served.len() });
+    // Keys are hashed, so candidates are tried until they fall into the wanted partitions, each leader once.
     let is_wanted = |key: &Vec<u8>| {
         served
             .get(&partitions.locate(key).0)

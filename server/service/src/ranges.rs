@@ -1,7 +1,8 @@
 //! Lists and counts keys as a transaction sees them: the stored keys, with its own writes in their places.
 //!
 //! Both kinds of keys are read by scans, and differ only in their guards. Those of plain keys are made here,
-//! and those of a collection in `items::range`.
+//! and those of a collection in `items::range`. A guard covers only the keys that a read has *passed*: the
+//! part of the range up to the key at which it has reached its limit.
 //!
 //! Invariant: the stored keys of the range that a read has passed, with the reads of the written keys,
 //! determine the read's result.
@@ -152,15 +153,19 @@ impl Api {
                 if let Some(value) = &write.value
                     && !filter.matches(self.account(), key, value).await?
                 {
+                    // For this range, a write that does not match is like a deletion.
                     write.value = None;
                 }
             }
         }
-        // Only a listing shows whether the stored value of a written key matches a filter.
+        // A count normally counts the stored keys, and is then adjusted for the transaction's writes. With a
+        // filter and writes it has to list them, because only that shows whether the stored value of a
+        // written key matches.
         let counts_stored = shows == Shows::Count && (query.filter.is_none() || writes.is_empty());
         if shows == Shows::Count && !counts_stored {
             (query.shows, query.limit) = (Shows::Keys, usize::MAX);
         } else {
+            // Each deletion may hide one stored key.
             query.limit = limit + writes.values().filter(|write| write.value.is_none()).count();
         }
         query.fill = Fill::Quick;

@@ -1,7 +1,8 @@
-//! Readiness: the node's phase, its replicas, and a periodic linearizable quorum read.
+//! Decides whether the node is ready, from its phase, its replicas, and its *probe*: a periodic linearizable
+//! read of one key. A node is *filled* once it has received its replicas.
 //!
 //! Invariants:
-//! 1. Ready implies that the last self-probe succeeded and is at most a few probe intervals old.
+//! 1. Ready implies that the last probe succeeded and is at most a few probe intervals old.
 //! 2. A member is unready only if it serves nothing, or if another node serves partitions that it cannot. A
 //!    fault that all nodes share does not matter, and neither do its own disk and memory, because it can
 //!    serve through other members.
@@ -97,7 +98,7 @@ fn awaited_text(status: &NodeStatus) -> String {
     format!("{waiting}; {obstacle}")
 }
 
-/// The result of the last self-probe.
+/// The result of the last probe.
 #[derive(Clone, Debug)]
 struct Probe {
     at: Instant,
@@ -217,8 +218,8 @@ impl Readiness {
         checks
     }
 
-    /// The condition that only a node which requires a login has. Without a quorum, other nodes may not do
-    /// better.
+    /// The condition that only a node which requires a login has. It also holds without a quorum, when other
+    /// nodes may be unable to load the users too.
     fn users_check(&self, status: &NodeStatus) -> Option<Check> {
         let is_loaded = self.info.access.has_ring_users();
         let reason = format!("the node has {}loaded the ring's users", if is_loaded { "" } else { "not " });
@@ -255,7 +256,8 @@ impl Readiness {
 
     async fn read(&self, key: Key) -> Result<(), String> {
         match self.handle.request(Request::Get { key }).await {
-            // An orchestrator has to start all nodes of a waiting ring, and route the restore to them.
+            // A ring that awaits a restore or a promotion counts as ready, because an orchestrator has to
+            // start all its nodes, and route that call to them.
             Ok(
                 Reply::Value { .. } | Reply::Failed(Failure::AwaitingRestore | Failure::AwaitingPromotion),
             ) => Ok(()),
@@ -274,8 +276,8 @@ impl Readiness {
         !keys.is_empty() && select_ok(keys.into_iter().map(|key| Box::pin(self.read(key)))).await.is_ok()
     }
 
-    /// Reads the probe key. All nodes read the same one, so if that fails or is slow, other partitions
-    /// decide.
+    /// Reads the probe key. All nodes read the same one, so its partition could make them all unready at
+    /// once. If that read fails or is slow, a read in another partition counts too.
     async fn read_any(&self, status: &NodeStatus) -> Result<(), String> {
         let patience =
             if status.partitions_without_quorum > 0 { Duration::ZERO } else { self.info.probe_interval / 2 };

@@ -53,7 +53,8 @@ fn resolve(name: &str, members: &[MemberView]) -> Result<NodeId, Diagnostic> {
     let down: Vec<NodeRef> = named.clone().filter(|m| m.state == MemberState::Dead).map(|m| m.node).collect();
     match down[..] {
         [member] => Ok(member.id),
-        // Whether that is a live member or one that has left, nothing is removed.
+        // No member there is down, so nothing will be removed. One that has left is preferred to a live one,
+        // so that repeating a removal succeeds.
         [] => {
             named.min_by_key(|m| m.state != MemberState::Left).map(|m| m.node.id).ok_or_else(|| unknown(name))
         }

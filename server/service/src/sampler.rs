@@ -1,4 +1,5 @@
-//! Fills the metrics history with this node's samples and those of the other members.
+//! Fills the metrics history with this node's samples and those of the other members. The same polls collect
+//! what the findings about those members need (`member_reports`).
 //!
 //! Invariant: polling costs at most five calls per second, whatever the size of the ring, and fewer than two
 //! while this node's dashboard is closed.

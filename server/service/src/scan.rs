@@ -1,7 +1,9 @@
 //! Reads one page of many keys, of either kind. Every call that lists, finds or counts is an adapter of this.
 //!
-//! A page is filled in rounds. Each round reads the first unread matches of all partitions (`rounds`), and
-//! the keys that their replicas have left unresolved are then read one by one (`resolve`).
+//! A page is filled in rounds, with *entries*: keys and folders. It has *passed* the keys that it has dealt
+//! with, whether they matched or not, and the rest are *unread*. Each round reads the first unread matches of
+//! all partitions (`rounds`), and the keys that their replicas have left unresolved are then read one by one
+//! (`resolve`).
 //!
 //! Invariants:
 //! 1. Consecutive pages have each key that matches throughout exactly once, or its folder, and no key that
@@ -135,6 +137,8 @@ impl Filling<'_> {
     /// Reads the unread keys in one range that the caller may read. Returns the bound at which the page has
     /// ended, unless it can go on beyond that range.
     async fn read(&mut self, readable: &KeyRange) -> Result<Option<Key>, ApiError> {
+        // `exact_end` is set if a round's sums have overshot its end, so that it is read again up to that
+        // bound.
         let (mut is_repeated, mut exact_end) = (false, None);
         loop {
             let mut scan = self.unread.clone();
@@ -200,6 +204,7 @@ impl Filling<'_> {
             if found.is_unresolved && !self.query.shows.has_sums() && self.bytes_with(&found).is_none() {
                 return Ok(true);
             }
+            // For an unresolved key, `None` means that its read has missed the deadline, so it is undecided.
             let read = if found.is_unresolved { reads.next().await.flatten() } else { None };
             if !self.unread.unread().contains(&found.item.key) {
                 // An earlier key stands for its folder.
@@ -305,6 +310,7 @@ impl Api {
             ordered_keys: BTreeSet::new(),
         };
         filling.set_revision(query.page.as_ref().map_or(query.revision, |token| token.revision));
+        // A collection is read in a snapshot by reading it at the revision that it had then.
         if let (Some(name), Some(id), 0) = (&query.collection, query.snapshot, filling.page.revision) {
             let Some(revision) = self.revision_in_snapshot(id, name).await? else { return Ok(filling.page) };
             filling.set_revision(revision);
@@ -348,7 +354,8 @@ impl Api {
         let span =
             if scan.span.is_empty() { KeyRange::prefix(query.prefix.as_bytes()) } else { scan.span.clone() };
         self.collections().check_range_permission(name, &span).map_err(closed)?;
-        // Any other round is short, and takes the slot of a page.
+        // Only a search may take long. Any other round is short, and takes the slot of a page when it is
+        // read.
         if !scan.is_search() {
             return Ok((vec![span], None));
         }

@@ -22,7 +22,8 @@ pub struct SlotRange {
 }
 
 /// Fills `slots` with a partition's members, each given with whether it is live. A client that counts the
-/// live slots then finds a majority exactly if the partition has one.
+/// live slots then finds a majority exactly if the partition has one. For example, 3 live and 2 dead members
+/// fill 3 slots with live ones, and 2 live and 3 dead members fill them with dead ones.
 pub fn fit(members: &mut Vec<(NodeRef, bool)>, slots: usize) {
     let distinct: BTreeSet<&(NodeRef, bool)> = members.iter().collect();
     let has_quorum = 2 * distinct.iter().filter(|(_, is_live)| *is_live).count() > distinct.len();

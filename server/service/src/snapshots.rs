@@ -115,7 +115,7 @@ impl Api {
             let (message, fix) = ("the request has too many keys", "read them in several calls");
             return Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into());
         }
-        // A scan reads single keys while it has its slot.
+        // A single key takes no slot, because a scan that resolves it holds one already.
         let _slot = if keys.len() > 1 { Some(self.begin_listing("", false).await?) } else { None };
         self.snapshot_page(id, ScanSpace::Named(keys), KeyRange::all()).await
     }

@@ -32,6 +32,8 @@ impl Api {
         let reply = async { self.handle.submit_in(parent, request).await?.answer().await };
         match reply.await {
             Ok(Reply::Transacted(done)) => Ok(*done),
+            // `fenced` tells the client that no delayed sending can be applied any more
+            // (`docs/design/commits.md`).
             Ok(Reply::Failed(f @ Failure::CommitUnknown)) if is_one_call => {
                 Err(failure(&f, &key).diagnostic().clone().with("fenced", true).into())
             }

@@ -40,8 +40,8 @@ const PAGE_BYTES: usize = 256 << 10;
 pub(crate) struct UserState {
     /// The state of the ring's own collection whose users are in force.
     applied: Arc<Mutex<Option<Arc<RingRecords>>>>,
-    /// Whether a copy without users shows that the ring has none. Before that, a restore may still bring
-    /// them.
+    /// Whether the ring is known not to await a restore. Until then, a copy without users is not put in
+    /// force, because a restore may still bring them.
     is_ring_open: AtomicBool,
     /// Held during a change. Two at once would only make one of them start again.
     changing: Mutex<()>,
@@ -129,7 +129,8 @@ fn check_revision<R: Record>(records: &UserRecords, name: &str, read: u64) -> Re
     ))
 }
 
-/// A page of records as messages, and whether there are more.
+/// A page of the records after the name `after`, as messages, and whether there are more. Unless `name` is
+/// empty, it selects one record.
 fn page<R: Record, M>(
     records: &UserRecords,
     name: &str,
@@ -237,6 +238,7 @@ impl Api {
             let mut changes = UserChanges::default();
             for user in &r.put_users {
                 check_revision::<RingUser>(records, &user.name, user.revision)?;
+                // A client never sees the stored password. It only says whether the user keeps it.
                 let former = user.has_password.then(|| records.get::<RingUser>(&user.name)).flatten();
                 let password = former.and_then(|former| former.password);
                 changes

@@ -1,6 +1,6 @@
 //! The virtual nodes of this process, each with its own overlay port.
 //!
-//! The process's first node serves the clients and is not one of them. A virtual node joins through the first
+//! The process's main node serves the clients and is not one of them. A virtual node joins through the main
 //! node, owns positions and replicas like any other, and differs only in its id. All of them stop with the
 //! process, so they get several replicas of a key only while the ring has fewer than R processes. In a
 //! process with a data directory they are gateways instead, which hold no replicas: a restart of the process
@@ -31,7 +31,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-/// Virtual nodes per process, not counting the first node.
+/// Virtual nodes per process, not counting the main node.
 const NODES_MAX: usize = 32;
 /// How long a virtual node may take to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ const QUEUE_MAX: usize = 256;
 pub struct VirtualNodeSpec {
     /// The kind of each virtual node.
     pub kind: NodeKind,
-    /// The overlay address of the first node.
+    /// The overlay address of the main node.
     pub overlay: SocketAddr,
     /// Where the process answers clients.
     pub client: SocketAddr,
@@ -64,6 +64,7 @@ pub struct VirtualNodes {
     nodes: Mutex<BTreeMap<String, VirtualNode>>,
     /// Serializes additions and removals.
     changing: tokio::sync::Mutex<()>,
+    /// Cancelled when a client asks the process to end.
     stop: CancellationToken,
     /// Cancelled at shutdown, after which no nodes are added.
     leaving: CancellationToken,
@@ -208,6 +209,7 @@ impl VirtualNodes {
         warn!("a client requested an immediate exit with kill_vm");
         task::spawn(async {
             sleep(RESPONSE_GRACE).await;
+            // The exit code of a process that SIGKILL has ended.
             std::process::exit(137);
         });
     }

@@ -62,8 +62,8 @@ pub enum DecodeError {
 
 /// Room for the encoding of an entry or a record, beyond its keys and values.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
-/// The chunks of a batch that are kept in encoded form. A checkpoint may add twice the size of the other
-/// records.
+/// Up to this many bytes of a batch's chunks are buffered in encoded form, and the rest is encoded as it is
+/// written (`section`). The chunks of a checkpoint may be twice the size of the other records.
 const BUFFERED_CHUNK_BYTES_MAX: usize = 1 << 20;
 /// A larger entry is written without a buffer.
 const BUFFERED_ENTRY_BYTES_MAX: usize = 64 << 10;
@@ -97,9 +97,9 @@ pub fn encode(records: &[WalRecord]) -> EncodedBatch {
 /// The records of a batch, its chunks, and the size of those.
 pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Section<'_>>, u64) {
     let (mut out, mut chunks, mut chunks_bytes) = (Section::default(), Vec::new(), 0);
-    // A buffer that grows exists twice.
+    // The buffer is reserved at once, because one that grows briefly exists twice.
     out.buffer.reserve(size_estimate(records, BUFFERED_ENTRY_BYTES_MAX));
-    // They are stored as a field of the record that they precede.
+    // A `WalRecord::Times` is stored as a field of the record that follows it.
     let mut times = None;
     for record in records {
         let (partition, kind) =
@@ -282,7 +282,8 @@ fn open_field(out: &mut Section<'_>, others: &impl Message, tag: u32, content_by
 }
 
 /// Appends a record with an update. The nesting is written here, because `prost` would copy the entries'
-/// payloads.
+/// payloads. A record holds the update, within a checkpoint if `checkpoint` gives one with its field's tag,
+/// and the update holds the entries. Each message begins with its length, so all sizes are computed first.
 fn encode_update<'a>(
     out: &mut Section<'a>,
     partition: PartitionId,
@@ -292,6 +293,7 @@ fn encode_update<'a>(
 ) {
     let entries = Vec::from_iter(update.entries.iter().map(|(accepted_by, entry)| {
         let fields = schema::Entry {
+            // Each ballot is left out if it equals the one before it, as it usually does.
             accepted_by: (*accepted_by != update.promised).then(|| encode_ballot(*accepted_by)),
             created_by: (entry.created_by != *accepted_by).then(|| encode_ballot(entry.created_by)),
             payload: Bytes::new(),

@@ -15,8 +15,8 @@ use store::collection::{KeyRange, PageBudget, SummaryPage, VersionPage};
 const DELETION_WAIT: Duration = Duration::from_millis(20);
 
 impl Api {
-    /// One page of the versions of a key before a revision, and the collection's revision. Each limit may be
-    /// 0 for none.
+    /// One page of the versions of a key before a revision, and the collection's revision. A `before` of 0
+    /// starts at the newest version, and a `limit` of 0 is the default.
     pub async fn key_history(
         &self,
         collection: &Key,
@@ -33,8 +33,9 @@ impl Api {
         }
     }
 
-    /// Summarizes the latest revisions before `before` that have changed keys with a prefix. Each limit may
-    /// be 0 for none. Returns complete summaries, and whether older ones follow.
+    /// Summarizes the latest revisions before `before` that have changed keys with a prefix. A `before` of 0
+    /// starts at the newest revision, and a `limit` of 0 is the default. Returns complete summaries, and
+    /// whether older ones follow.
     pub async fn revisions(
         &self,
         collection: &Key,

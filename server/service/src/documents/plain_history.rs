@@ -12,8 +12,8 @@ use store::Key;
 use store::history::Scope;
 
 impl Api {
-    /// One page of the changes of a key before a version, and the key's partition. Each limit may be 0 for
-    /// none.
+    /// One page of the changes of a key before a version, and the key's partition. A `before` of 0 starts at
+    /// the newest change, and a `limit` of 0 is the default.
     pub async fn plain_history(
         &self,
         key: Key,
@@ -39,6 +39,7 @@ impl Api {
             query.events_max = query.events_max.saturating_sub(found.events.len());
             query.bytes_max = query.bytes_max.saturating_sub(bytes);
             events.append(&mut found.events);
+            // A replica pauses a long search, which then goes on from that log index.
             let SearchEnd::Paused(from) = found.end else {
                 return Ok((partition, KeyEvents { events, ..found }));
             };

@@ -1,9 +1,12 @@
 //! Undoes revisions of a collection: with one conditional edit if that can hold it, and otherwise with
 //! several.
 //!
-//! Several revisions are first merged into one change, and "the revision" then stands for that change.
-//! Undoing them in turn would not do, because the first steps could push the earlier values of the others out
-//! of the history.
+//! An undo reads what the revisions replaced (`reads`), decides what to do to each key (`plan`), checks that
+//! no key has changed since, and writes the earlier values back.
+//!
+//! Several revisions are first merged into one change (`net_change`), and "the revision" then stands for that
+//! change. Undoing them in turn would not do, because the first steps could push the earlier values of the
+//! others out of the history.
 //!
 //! Invariants:
 //! 1. A key is written only if it has the value and the lease that the revision gave it, or has stayed
@@ -56,6 +59,7 @@ struct Undo {
     node: Collections,
     collection: Key,
     selection: Selection,
+    /// Whether keys that have changed since are left as they are, instead of failing the undo.
     skips_changed: bool,
     plan: Plan,
     /// The keys that other revisions have changed between the selected ones, until they are first checked.
@@ -166,6 +170,7 @@ impl Api {
         while after < last {
             let batch = reads::revisions_after(node, collection, after).await.map_err(failed)?;
             after = batch.up_to;
+            // The revisions to check for invariant 6.
             let mut undone = Vec::new();
             for RevisionEvents { revision, mut events } in batch.revisions {
                 let Some(place) = selection.place_of(revision) else {
@@ -202,6 +207,8 @@ impl Api {
         }
     }
 
+    /// Checks that the caller may write these keys. A refusal names the whole collection, and no key
+    /// (invariant 3).
     fn authorize_undo(&self, collection: &Key, events: &[KeyEvent]) -> Result<(), ApiError> {
         let caller = self.handle.caller();
         if !events
@@ -249,7 +256,7 @@ impl Undo {
         let restored = || self.plan.pending().flat_map(|step| &step.event.previous).map(quota_bytes);
         let replaced: usize = self.plan.pending().map(|step| quota_bytes(&step.event.current)).sum();
         let growth = restored().sum::<usize>().saturating_sub(replaced);
-        // The edit that crosses a quota is applied.
+        // The edit that crosses a quota is still applied, so only the growth before the last edit has to fit.
         let before_last_edit = to_u64(growth.saturating_sub(part_bytes.max(restored().last().unwrap_or(0))));
         if growth > 0
             && summary.quota.bytes.is_some_and(|quota| summary.data_bytes + before_last_edit >= quota)
@@ -269,6 +276,8 @@ impl Undo {
         while let Some(part) = self.plan.next_part(part_bytes) {
             self.grant_missing_leases(&part).await?;
             let (mut revision, mut result) = self.transact(|| self.plan.edit_of_all(&part)).await?;
+            // A key has changed since the check. Either nothing is written yet and the undo fails, naming the
+            // keys if it can, or the edit is repeated with a condition for each key.
             if !result.succeeded {
                 if !self.skips_changed && self.written.is_empty() {
                     self.check_keys().await?;
@@ -295,6 +304,7 @@ impl Undo {
         Ok(())
     }
 
+    /// Sends an edit. Only after the first edit are refusals waited out (invariant 5).
     async fn transact(&self, edit: impl Fn() -> Txn) -> Result<(u64, TxnResult), ApiError> {
         let mut retries = 0..if self.written.is_empty() { 0 } else { RETRIES_MAX };
         loop {

@@ -1,4 +1,5 @@
-//! Which errors a watch outlasts. Why a watch of every change cannot start or continue, and the way back.
+//! Says after which errors a watch only pauses, and builds the errors of a watch of every change that cannot
+//! start or continue.
 
 use super::history_rules::no_history;
 use errors::Diagnostic;

@@ -61,7 +61,7 @@ impl EditBuilder {
             });
         }
         if !step.requirements.is_empty() {
-            // It tells which requirement has failed.
+            // If the edit fails, this read shows which requirement has failed.
             self.txn.failure.push(Op::Range(RangeQuery { projection, ..read(key) }));
         }
         let op = match &step.action {
@@ -86,7 +86,8 @@ impl EditBuilder {
         self.txn.success.push(op);
     }
 
-    /// `exists` says whether the key exists, if the edit is applied only then.
+    /// Without a value, the key keeps its own. `exists` says whether the key exists when the edit is applied;
+    /// `None` if no condition fixes that.
     fn put(&mut self, key: &Key, value: Option<Value>, expiry: ItemExpiry, exists: Option<bool>) -> Op {
         let put =
             |lease| Op::Put(Put { key: key.clone(), value: value.clone(), lease, include_previous: false });
@@ -127,7 +128,7 @@ pub(super) enum Source {
     Edit(ItemStep),
 }
 
-/// What finds the replies to the operations of an edit.
+/// Derives the replies to the operations from the result of their edit.
 #[derive(Debug, Default)]
 pub struct ItemReplies(pub(super) Vec<Source>);
 
@@ -136,6 +137,7 @@ impl ItemReplies {
     pub fn of_applied(self, edited: &EditResult) -> Option<Vec<Reply>> {
         let (revision, mut results) = (edited.revision, edited.txn.iter().flat_map(|txn| &txn.results));
         let reply = |source| match source {
+            // A write that the node has computed gets its version only now.
             Source::Node(Reply::Changed { version: 0, value }) => {
                 Some(Reply::Changed { version: revision, value })
             }

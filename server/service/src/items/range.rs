@@ -51,7 +51,8 @@ impl RangeReader<'_> {
     /// Reads a range, and enters that into the log.
     pub(super) async fn read(&mut self, query: &ScanQuery, log: &mut ItemLog) -> Result<RangeView, ApiError> {
         let span = query.first_scan(self.api).span;
-        // The guard counts the keys that a scan leaves out too.
+        // The guard has to count all keys of the range, including those that a filter rejects, and the hidden
+        // records of Consul's keys.
         let is_selective = query.filter.is_some() || self.api.is_consul_collection(self.name);
         if query.shows == Shows::Count && query.filter.is_none() {
             self.read_written_keys(&span, log).await?;

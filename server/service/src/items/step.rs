@@ -72,8 +72,8 @@ impl Requirement {
     }
 }
 
-/// Splits a change into its condition, what else it requires, and what it does. `expiry` is that of a bare
-/// put.
+/// Splits a change into its condition, what else it requires, and what it does. `expiry` applies to a put
+/// that has no TTL of its own.
 fn split(change: Change, expiry: ItemExpiry) -> (Condition, Option<Requirement>, Action) {
     match change {
         Change::KeepingTtl(change) => split(change.to_change(), ItemExpiry::Keep),
@@ -173,6 +173,7 @@ impl ItemStep {
             (ItemExpiry::Keep, None) | (ItemExpiry::Lease(_) | ItemExpiry::AfterSeconds(_), _) => expiry,
         };
         entry.write = Some(value.map_or(ItemWrite::Delete, |value| ItemWrite::Put(value, expiry)));
+        // The write has no version until it is committed.
         Ok(Reply::Changed { version: 0, value: result })
     }
 }

@@ -12,7 +12,8 @@ use crate::finding_kind::{Finding, FindingKind};
 use formats::health::Severity;
 use ring::NodeRef;
 
-/// The kinds that can be consequences, each with its causes. The first of those that is reported gets it.
+/// The kinds that can be consequences, each with its causes. A consequence is listed under the first of its
+/// causes that is reported.
 const CAUSES: [(FindingKind, &[FindingKind]); 4] = [
     (NoQuorum, &[MemberLost, DiskImpaired, ReplicaStopped]),
     (UnderReplicated, &[MemberLost, DiskImpaired, ReplicaStopped, MemberFull, ReplicasRefused]),
@@ -63,6 +64,7 @@ pub(super) fn group(mut findings: Vec<Finding>, missing: &[NodeRef]) -> Vec<Caus
         let (mut severity, mut consequences) = (cause.kind.severity(), Vec::new());
         for Finding { kind, text } in findings.iter().filter(|finding| cause_of(finding) == Some(index)) {
             severity = severity.max(kind.severity());
+            // A finding's advice follows its first colon.
             consequences.push(text.split_once(": ").map_or(text.as_str(), |(problem, _)| problem).to_owned());
         }
         causes.push(Cause { kind: cause.kind.name(), severity, text: cause.text.clone(), consequences });

@@ -49,8 +49,8 @@ fn index_needed(query: &ScanQuery, field: &Selector) -> Diagnostic {
 }
 
 impl Api {
-    /// Whether a key that was read with its value is a document of this rank. A locked key may be offered
-    /// under two.
+    /// Whether a key that was read with its value is a document of this rank. A replica may offer a locked
+    /// key under two ranks: that of its value, and that of its write intent.
     pub(super) async fn has_rank(&self, field: &Selector, read: &Found, rank: &Key) -> bool {
         let Some(value) = read.item.value.clone() else { return false };
         let (field, key, rank, bytes) =

@@ -21,7 +21,8 @@ use store::collection::{Projection, RangeOrder, RangeQuery};
 /// The most keys that one read of a collection asks for.
 const ITEMS_MAX: u64 = 10_000;
 
-/// A key below this one, with no UTF-8 between the two. `None` for the empty key.
+/// A key below this one, with no UTF-8 key between the two, so that listing after it includes this one.
+/// `None` for the empty key.
 fn just_before(key: &Key) -> Option<Key> {
     let (last, start) = key.as_bytes().split_last()?;
     Some(

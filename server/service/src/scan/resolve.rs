@@ -30,6 +30,7 @@ impl Api {
         revision: u64,
         Found { item: CollectionItem { key: entry, .. }, .. }: Found,
     ) -> Result<Stale<Option<Found>>, ApiError> {
+        // In the order of a field, an entry is named by its rank, which ends with its key.
         let key =
             if query.order_by.is_some() { Key::new(split_rank(entry.as_bytes()).1) } else { entry.clone() };
         let mut read = if let Some(name) = &query.collection {

@@ -183,8 +183,9 @@ impl Api {
     /// The bound at which a round ends that counts plain keys by visiting them.
     ///
     /// Counts can be added up only if all partitions stop at the same bound, so it has to be chosen
-    /// beforehand. Keys are hashed, so where one slice gets in any replica of one partition, one slice gets
-    /// in each of the others.
+    /// beforehand. A short stale read of partition 0 chooses it. Keys are hashed, so each of the other
+    /// partitions has about as many keys before that bound. `None` if the round needs no bound, or that read
+    /// fails.
     pub(super) async fn end_of_count(&self, scan: &Scan) -> Option<Key> {
         if scan.space != ScanSpace::Plain || !scan.shows.has_sums() || scan.sums_subtrees() {
             return None;

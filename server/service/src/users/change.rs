@@ -142,6 +142,7 @@ impl UserChanges {
                 }
             }
         }
+        // Only a new credential can collide with a stored user's, so the others are decoded only then.
         for (other, user) in has_new.then(|| records.users()).into_iter().flatten() {
             let taken = user.credentials().find_map(|credential| owners.get_key_value(credential));
             if let Some((credential, name)) = taken.filter(|_| !self.users.contains_key(other)) {
@@ -176,6 +177,7 @@ impl Api {
         let turn = self.administration.users.changing.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let records = self.user_records().await?;
+            // The caller's permission is checked again, against the users that were just read (invariant 3).
             self.apply_copy_of_users().await;
             if !self.may_manage_users() {
                 self.authorize_user_management(what).map_err(ApiError::from)?;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a change waits for nearby members. etcdctl gives up after 5 s.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The handshakes, the call and the member's read at the leader.
+/// It also waits for this many round trips: the handshakes, the call and the member's read at the leader.
 const ROUND_TRIPS: u32 = 5;
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(600);
 const CONCURRENT_CALLS_MAX: usize = 64;
@@ -28,7 +28,8 @@ fn ip_of(overlay_address: &str) -> Option<IpAddr> {
 }
 
 impl Api {
-    /// Returns once every earlier change of users is in force here.
+    /// Returns once every earlier change of users is in force here. It also reports which of `names` are
+    /// *shadowed*: this node has a local user of that name.
     pub async fn sync_users(&self, names: &[String]) -> Result<v1::SyncUsersResponse, ApiError> {
         self.handle.caller().authorize(Permission::Monitor)?;
         let access = &self.info.access;
@@ -97,7 +98,7 @@ impl Api {
         members.retain(|m| {
             m.state() != State::Left && (m.state() != State::Dead || m.is_absent || !is_replaced)
         });
-        // Of those at one address, the last one stays.
+        // Of the members of one process, the map below keeps the last: this node, or else a live one.
         members.sort_by_key(|m| (m.is_self, is_alive(m)));
         let process = |m: &v1::Member| {
             (m.client_address.clone(), m.node.as_ref().and_then(|n| ip_of(&n.overlay_address)))

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 const HASHES_MAX: usize = 2;
 /// How long a failed attempt counts against its user.
 const FAILURE_COST: Duration = Duration::from_secs(1);
-/// A user is refused while it has this much against it.
+/// These times add up to a user's *debt*. Its logins are refused while that is higher than this.
 const DEBT_MAX: Duration = Duration::from_secs(10);
 /// How many wrong passwords of a user are remembered, and for how long at least.
 const WRONG_PASSWORDS_MAX: usize = 32;
@@ -98,8 +98,8 @@ impl PasswordLogins {
         Arc::clone(&self.hashing).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Whether a password is worth checking. The debt comes first, or the remembered passwords could be
-    /// guessed without a limit.
+    /// Whether a password is worth checking. The debt is checked first, because a client could otherwise find
+    /// out the remembered wrong passwords by guessing without a limit.
     fn admit(&self, name: &str, fingerprint: u64) -> Result<(), LoginError> {
         match self.failures.lock().get(name) {
             Some(failures) if failures.debt_until > Instant::now() + DEBT_MAX => Err(LoginError::TooMany),
@@ -128,7 +128,7 @@ impl Api {
         let bytes = name.len() + password.len();
         let _waiting = self.account().reserve_waiter(bytes).map_err(|_| LoginError::TooMany)?;
         let mut last = logins.queue_of(&name).lock_owned().await;
-        // It includes the stored password, because a wrong password can become the right one.
+        // The fingerprint includes the stored password, because a wrong password can become the right one.
         let fingerprint = logins.fingerprints.hash_one((&stored, &password));
         logins.admit(&name, fingerprint)?;
         let digest = hash_of(&password);

@@ -1,4 +1,6 @@
-//! Takes a stored ring to feature level 7, from which a granted prefix covers only plain keys.
+//! Takes a stored ring to feature level 7, from which a granted prefix covers only plain keys. Under the
+//! *earlier rule*, it also covers the collections whose names have it. The *conversion* gives each user and
+//! role an explicit grant for those collections.
 //!
 //! The level wait leaves the ring at level 6, where every release applies the earlier rule. So the level
 //! itself records that the conversion is pending, on every disk and also for the nodes of the previous

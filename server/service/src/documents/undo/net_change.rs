@@ -14,6 +14,7 @@ pub(super) struct NetChange {
     is_consul: bool,
     /// In the order of each key's first event.
     events: Vec<KeyEvent>,
+    /// The position of each key's event in `events`.
     places: BTreeMap<Key, usize>,
     /// The keys that another revision has changed after their first event, each with its latest known
     /// revision.
@@ -66,6 +67,7 @@ impl NetChange {
     /// The events, and the keys that other revisions have changed between them.
     pub(super) fn finish(self) -> (Vec<KeyEvent>, BTreeMap<Key, u64>) {
         let NetChange { is_consul, mut events, interrupted, .. } = self;
+        // A key that was created and deleted again needs no undo, unless another revision has changed it too.
         events.retain(|KeyEvent { current, previous }| {
             previous.is_some()
                 || current.value.is_some()

@@ -1,4 +1,8 @@
 //! Decides what an undo does to each key, and builds its edits.
+//!
+//! A *record* here is a stored key of the collection. Usually a client's key is one record, but a key of
+//! Consul's API has several (`consul_keys::layout`), which are undone or skipped together. Each changed
+//! record has a `Step`, and its *place* is its position in `Plan::steps`.
 
 use consul_keys::layout::Kind;
 use formats::lease_ids::ttl_of;
@@ -165,7 +169,9 @@ impl Plan {
         records_beside(record, self.is_consul)
     }
 
-    /// Takes a version of any record that is later than the revision. The last call for a record counts.
+    /// Takes a version of any record that is later than the revision, and notes whether the record has
+    /// changed. One that has the revision's value and lease again counts as unchanged. The last call for a
+    /// record counts.
     pub(super) fn observe(&mut self, later: &CollectionItem) {
         let is_key = self.owner(&later.key) == later.key;
         let is_unchanged = if let Some(place) = self.pending.get(&later.key) {
@@ -180,6 +186,8 @@ impl Plan {
             if !records.contains(&later.key) || !records.iter().any(|key| self.pending.contains_key(key)) {
                 return;
             }
+            // The undo does not write this record, but another of the same key. Only the removal of a lock or
+            // of flags leaves that key unchanged.
             !is_key && later.value.is_none()
         };
         if is_unchanged {

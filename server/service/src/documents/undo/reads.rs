@@ -15,8 +15,8 @@ use store::{Key, StoreError};
 const LOOKUPS_MAX: usize = 128;
 const LOOKUPS_AT_ONCE: usize = 4;
 
-/// The first revisions after one that is not the latest. The events of a large revision lack their previous
-/// values.
+/// The first revisions after `after`, which must not be the latest. The events of a large revision lack their
+/// previous values.
 pub(super) async fn revisions_after(
     node: &Collections,
     name: &Key,
@@ -72,6 +72,7 @@ pub(super) async fn add_previous(
             }
         }
         memory.resize(bytes).map_err(HandleError::over_budget)?;
+        // The page began at that key, so its previous value is gone.
         if missing.contains_key(&first) {
             return Err(StoreError::Compacted(revision).into());
         }

@@ -76,8 +76,8 @@ pub(super) fn conflict(selection: &Selection, changed: &BTreeMap<Key, u64>) -> A
     )
 }
 
-/// No revision of a range has changed a key with the prefix. By the fact `revisions`, a client knows that the
-/// node has read its ranges.
+/// No revision of a range has changed a key with the prefix. The error's field `revisions` tells a client
+/// that this node has understood the ranges of its request.
 pub(super) fn not_found(collection: &Key, range: &RangeInclusive<u64>, prefix: &str) -> ApiError {
     let (name, revisions) = (key_text(&text(collection)), range_text(range));
     let (message, cause) = if prefix.is_empty() {
