@@ -115,7 +115,7 @@ struct PendingSweep {
     missing: PartitionSet,
     /// The page so far, and the scan.
     merge: PageMerge,
-    /// The age of the oldest replica so far.
+    /// For a stale sweep, the age of the oldest replica so far. `None` if that is unknown.
     age: Option<Duration>,
     asked: BTreeMap<NodeId, Asked>,
     /// Whether all members that can answer were asked, instead of only the likely leaders of some keys.
@@ -310,6 +310,8 @@ impl Sweeps {
             has_asked_all: false,
             progress_at: ctx.now,
         };
+        // If not all names have fitted, this empty page makes the merged one end at the first that was left
+        // out.
         sweep.merge.add(ScanPage { next, ..ScanPage::default() });
         let replies = 0;
         by_leader.into_iter().for_each(|(node, partitions)| sweep.ask(ctx, node, replies, partitions));

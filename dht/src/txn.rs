@@ -2,11 +2,11 @@
 //! of operations (`on_result`) and timeouts. The submodule `recovery` cleans up after slow or failed
 //! coordinators.
 //!
-//! A *job* is a run in progress. Its `Coordinator` is the state machine of the two-phase commit, and says
-//! which operations to send. One log entry in one of the transaction's partitions, the *decider*, commits it.
-//! This module keeps the timers, and hands the operations to the `Gateway`, which delivers each to its
-//! partition's leader. All jobs share a *quota* of memory and pending operations, and a run's *charge* is its
-//! part.
+//! A *job* is a run in progress. Its `Coordinator` is the state machine of the commit, which is a joint entry
+//! or has two phases, and says which operations to send. One log entry in one of the transaction's
+//! partitions, the *decider*, commits it. This module keeps the timers, and hands the operations to the
+//! `Gateway`, which delivers each to its partition's leader. All jobs share a *quota* of memory and pending
+//! operations, and a run's *charge* is its part.
 //!
 //! For example, a call is admitted by the quota, and its first run meets a conflict. After a random backoff,
 //! a second run starts as a new job, while the first job may still be releasing its locks. The second run
@@ -487,8 +487,8 @@ impl Transactions {
 
 /// The call for a request that has been accepted. Its age is fixed here, for all its runs (invariant 2).
 fn new_call(ctx: &mut Context, replicas: &Replicas, request: TxRequest) -> TxCall {
-    // Two hints from this node's own replicas: whether several of the keys to read are being written, and
-    // which keys have changed since earlier calls read them.
+    // Three hints from this node's own replicas: whether several of the keys to read are being written, which
+    // keys have changed since earlier calls read them, and whether a joint entry is worth asking for.
     let is_contended = admission::is_contended(ctx, replicas, &request);
     let overwritten = admission::overwritten_keys(ctx, replicas, &request);
     let shares_log = admission::shares_log(ctx, replicas, &request);

@@ -1,5 +1,9 @@
 //! The state machine of a shared log, which hands out the indexes of its partitions, and the log's identity.
 //!
+//! The state is a *table* with one *row* for each partition. For example, a partition has logged `Join` at
+//! its index 41. `Adopt` sets its row to 41, two parts raise it to 43, and `Release` takes index 44. `Cancel`
+//! in place of `Adopt` would have released it at 42.
+//!
 //! Invariants:
 //! 1. A partition's index in the table never decreases, and its row is never removed. So a `Join` is adopted
 //!    or cancelled at most once, and a member that applies it late still finds where its own log resumes.
@@ -12,7 +16,7 @@ use ring::{NodeRef, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The bits of the members' hash that are not in a shared log's first index.
+/// A shared log's first index is made of the upper bits of its members' hash, without this many lower ones.
 const FIRST_INDEX_SHIFT: u32 = 36;
 
 /// A hash of a set of nodes, whatever their order. Stored logs depend on it, so it must never change.
@@ -99,6 +103,7 @@ impl SharedTable {
         true
     }
 
+    /// Gives a partition this row, unless its `Join` at the index `join` is adopted or cancelled already.
     fn end_join(&mut self, id: PartitionId, join: Index, row: TableRow) {
         if self.row(id).index < join {
             self.0.insert(id, row);
@@ -114,6 +119,7 @@ impl SharedTable {
             Some(_) | None => false,
         };
         let applied = parts.iter().map(continues).take_while(|continues| *continues).count();
+        // One part has a wrong index, so the parts before it are undone (invariant 2).
         if applied < parts.len() {
             for part in &parts[..applied] {
                 self.0.entry(part.partition).and_modify(|row| row.index -= 1);

@@ -80,6 +80,7 @@ impl Replicas {
     /// Adds a replica that was read from the WAL, or has just been repaired.
     pub(crate) fn restore(&mut self, ctx: &mut Context, mut replica: Partition, is_damaged: bool) {
         let id = replica.id;
+        // The joined partitions have yet to be brought up to date with this log's table.
         if id.is_shared_log() {
             self.sharing.tend_at(ctx.now);
         }
@@ -194,7 +195,8 @@ impl Replicas {
     /// Adds the log changes of the dirty replicas to the batch, and those of the lazy ones if the journal
     /// says that they are due.
     pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
-        // A partition's update continues the parts that it has applied, which only these records hold.
+        // The shared logs go first. Only their records have the parts of a joined partition, and a replay
+        // needs those before it can apply a later update of that partition's own log.
         self.write_shared_updates(journal);
         if core::mem::take(&mut journal.is_lazy_due) {
             for id in journal.lazy.drain(..) {
@@ -217,7 +219,8 @@ impl Replicas {
         self.all.shared_values_mut().for_each(|shared| write_update(journal, shared));
     }
 
-    /// Writes the whole state of all shared logs, after the entries that a replay has yet to pass on.
+    /// Writes a base: the checkpoints of all shared logs. Their updates go first, because a checkpoint leaves
+    /// out the decided entries, whose parts a replay still has to pass to the partitions.
     pub(crate) fn write_shared_logs(&mut self, journal: &mut Journal) {
         self.write_shared_updates(journal);
         self.write_shared_checkpoints(journal);
@@ -242,6 +245,7 @@ impl Replicas {
         } else {
             // The sync decides nothing here, so there is no output to process.
             replica.log.on_synced(&ctx.process, point, &mut self.out);
+            // If this has synced the `Join`, the member can now report that to the shared log's leader.
             if replica.log.shared_log().is_some() {
                 self.on_log_changed(ctx, id);
             }

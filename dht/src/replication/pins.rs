@@ -126,7 +126,9 @@ impl Replicas {
         if left_ms.is_empty() { None } else { Some(left_ms) }
     }
 
-    /// An upper bound of what is left of a TTL lease in a pin, also if the lease has ended since.
+    /// An upper bound of the time that is left of a TTL lease in a pin, also if the lease has ended since. It
+    /// is the longest time that the leader's timer or any local copy of the lease gives. `None` if there is
+    /// neither.
     fn lease_left_ms(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<u64> {
         let (partition, now) = (ctx.partition(name), ctx.running_time);
         let replica = self.get(partition);

@@ -18,6 +18,7 @@ use store::{Action, Change, Command, SessionSeq};
 
 /// For fewer messages, the passes cost more than they save.
 const MESSAGES_MIN: usize = 24;
+/// The same for the parts of a shared log's entry.
 const PARTS_MIN: usize = 8;
 
 /// The client's write in a log entry, if it has one, with its number in the client's session.

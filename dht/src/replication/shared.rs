@@ -5,10 +5,16 @@
 //! entries, `joins` moves partitions into it and out of it, and `catch_up` deals with a member that cannot
 //! apply it.
 //!
+//! A joined partition's own log is a *mirror* of the shared one: it has the same leader, and is told which of
+//! its entries are decided (`paxos::replica::mirror`). The shared log's *table* has one *row* for each
+//! partition, with its last index. The log *adopts* a partition once all members have that partition's `Join`
+//! entry. A *term* is the time in which this node serves as the shared log's leader under one ballot.
+//!
 //! Invariants:
 //! 1. All parts of an entry are applied in one step. An entry of a deposed leader is skipped as a whole.
-//! 2. A joined partition begins to lead only when the shared log's term begins, or when that adopts it. The
-//!    shared log has no undecided part for it then. One that stops leading before the term ends is released.
+//! 2. A joined partition begins to lead only when the shared log's term begins, or when that log adopts it.
+//!    The shared log has no undecided part for it then. A partition that stops leading before the term ends
+//!    is released.
 //! 3. A partition stops leading before it gets an entry of a later term.
 //! 4. Before a follower can know a part as decided, reads of its partition wait for it.
 //!
@@ -61,10 +67,12 @@ impl Replicas {
         }
     }
 
-    /// `process_outputs` for a shared log.
+    /// `process_outputs` for a shared log: sends its messages, applies its decided entries, and tells its
+    /// partitions of a new leader.
     pub(super) fn process_shared_outputs(&mut self, ctx: &mut Context, id: PartitionId) {
         let events = core::mem::take(&mut self.out.events);
         let Some(shared) = self.all.get_mut(id) else { return };
+        // As in `stop`, a log that has violated an invariant neither leads nor follows, and sends nothing.
         if let Some(invariant) = shared.log.violation(&ctx.process) {
             if !core::mem::replace(&mut shared.is_stopped, true) {
                 ctx.emit(Event::InvariantViolated(id, invariant));
@@ -78,7 +86,8 @@ impl Replicas {
         let standing = Standing::of(&shared.log);
         let before = self.sharing.log(id).standing;
         if before.term.is_some() && before.term != standing.term {
-            // Invariant 3.
+            // This node's term has ended. The partitions stop leading before `deliver` gives them the next
+            // leader's entries (invariant 3).
             let state = self.sharing.log(id);
             (state.standing, state.term) = (Standing::default(), Term::default());
             self.update_mirrors(ctx, id, false);
@@ -98,11 +107,12 @@ impl Replicas {
         }
     }
 
+    /// Tells the partitions that this member's role in their shared log has changed.
     fn on_new_standing(&mut self, ctx: &mut Context, id: PartitionId, standing: Standing) {
         let before = core::mem::replace(&mut self.sharing.log(id).standing, standing);
         if standing.term.is_none() && standing.leader.is_some_and(|leader| leader.id == ctx.me.id) {
-            // The followers already send gateways here, and the partitions lead only once the first entry is
-            // decided.
+            // This node is elected, but its partitions lead only once its first entry is decided. The
+            // followers already send gateways here, so their writes are held until then.
             for partition in self.partitions_of(id) {
                 self.begin_log_change(ctx, partition);
             }
@@ -149,7 +159,8 @@ impl Replicas {
         }
     }
 
-    /// Invariant 4.
+    /// Tells each partition which of its parts a follower may know as decided before this leader does, so
+    /// that its reads wait for them (invariant 4).
     fn mark_sent_parts(&mut self, id: PartitionId) {
         let Some(shared) = self.all.get(id).filter(|shared| shared.log.is_serving()) else { return };
         let sent = shared.log.highest_sent();
@@ -177,12 +188,15 @@ impl Replicas {
                 continue;
             }
             if !shared.table.apply(op) {
-                // Every member skips the entry. Its callers are answered when the term ends.
+                // The leader has proposed a wrong index, so it has to resign. Every member skips the entry,
+                // and its callers are answered when the term ends.
                 ctx.emit(Event::InvariantViolated(id, "a part has its partition's next index"));
                 self.sharing.log(id).term.is_broken = true;
                 self.sharing.tend_at(ctx.now);
                 continue;
             }
+            // A leader has recorded the work when it proposed the entry. It limits the messages in which this
+            // node may pass the entry on.
             if !shared.log.is_leader() {
                 shared.log.set_work(index, entry.parts().len() * entries::part_cost_bytes(&ctx.config));
             }
@@ -222,7 +236,8 @@ impl Replicas {
         }
     }
 
-    /// Appends the parts of a decided entry to their partitions' logs, and applies them. `written_ms` is the
+    /// Appends the parts of a decided entry to their partitions' logs, and applies them. A partition that
+    /// cannot take its part, because it lacks earlier entries, is noted as `lacking`. `written_ms` is the
     /// time of the entry's record, if it was read from the WAL.
     fn deliver_parts(
         &mut self,
@@ -256,7 +271,8 @@ impl Replicas {
         }
     }
 
-    /// Does so for one partition. `may_lead` says whether invariant 2 lets it begin to lead.
+    /// Does so for one partition, which is then released, leads, or follows the shared log's leader.
+    /// `may_lead` says whether invariant 2 lets it begin to lead.
     fn update_mirror(&mut self, ctx: &mut Context, id: PartitionId, partition: PartitionId, may_lead: bool) {
         let Some(row) = self.all.get(id).map(|shared| shared.table.row(partition)) else { return };
         let Some(replica) =
@@ -270,6 +286,7 @@ impl Replicas {
         if !row.is_joined {
             replica.log.decide_release(row.index, out);
         }
+        // `members().index` is the index of the replica's `Join`. A lower row is left from an earlier one.
         let is_adopted = row.is_joined && row.index >= replica.log.members().index;
         if is_adopted {
             replica.log.on_adopted();
@@ -287,6 +304,7 @@ impl Replicas {
             let leader = leader.filter(|leader| is_usable && leader.id != ctx.me.id);
             replica.log.follow_shared(leader, is_current && chosen >= row.index, out);
         }
+        // This runs for every partition whenever the logs are tended, and usually has no outputs.
         if !out.events.is_empty()
             || replica.log.has_unneeded_entries()
             || self.recovering.contains(&partition)

@@ -4,10 +4,10 @@
 //!
 //! Followers accept every entry, and the size that each gossips, its *report*, is seconds old. But a leader
 //! has replicas of some of the same partitions. If it has all of a member's partitions, it knows that
-//! member's size. Otherwise it assumes that the others have grown as much as the shared ones in the seconds
+//! member's size. Otherwise it assumes that the others have grown as much as the common ones in the seconds
 //! that the report may lack.
 //!
-//! For example, a member with 6 replicas has reported 80 MB, and the 2 that this node shares have lately
+//! For example, a member with 6 replicas has reported 80 MB, and the 2 that this node holds too have lately
 //! grown by 5 MB together. The member is *known* to have 80 MB, and *likely* to have 80 + 5 * 6 / 2 = 95 MB.
 //! If its limit is 90 MB, a write is delayed.
 //!

@@ -73,8 +73,8 @@ impl FreshnessChecks {
     /// Brings the next check forward if the replica of a partition has no age yet.
     pub(crate) fn on_partition_changed(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId) {
         if replicas.get(id).is_some_and(|p| !p.freshness.is_confirmed() && p.log.is_member(&ctx.process)) {
-            // A check replaces the previous one, whose replies need time to arrive while a ring is busy
-            // forming.
+            // A check replaces the previous one, so that one keeps half an interval. Its replies are slow
+            // while a new ring is busy forming.
             let interval = ctx.timeout(Timing::Freshness);
             let soon = (ctx.now + interval / FIRST_CHECK_DIVISOR).max(self.last + interval / 2);
             self.next = Some(self.next.map_or(soon, |at| at.min(soon)));

@@ -1,9 +1,14 @@
 //! Answers a gateway's request for one page of keys from this node's partitions.
 //!
-//! `SweepParts::begin` queues the request, and the module `find` calls `SweepParts::run` with one slice of
-//! work at a time. The partitions are read in groups, each by one `Reader`, and their pages are merged. For
-//! example, if the first group fills the page and stops before `m`, the page ends there, and the other groups
-//! are read only up to `m`.
+//! Such a request is this node's *part* of the sweep, which has nothing to do with a shared log's parts.
+//! `SweepParts::begin` queues it, and the module `find` calls `SweepParts::run` with one slice of work at a
+//! time. The partitions are read in groups, each by one `Reader`, and their pages are merged. For example, if
+//! the first group fills the page and stops before `m`, the page ends there, and the other groups are read
+//! only up to `m`.
+//!
+//! A scan with a *role* serves another purpose than a client's page: it lists keys for a transaction and
+//! notes its read points (`Listing`), checks that such a listing is unchanged (`Check`), or only reports each
+//! log's decided index (`Ends`).
 //!
 //! Invariants:
 //! 1. A reply names a partition only if its page covers that partition's matches up to its `next` bound.
@@ -47,6 +52,7 @@ pub(super) const SWEEPS_MAX: usize = 256;
 pub(crate) struct Asker {
     pub(crate) gateway: NodeRef,
     pub(crate) request: ScanRequest,
+    /// Whether the request came as a message of this release or of 0.9. The reply uses the same form.
     pub(crate) dialect: Dialect,
 }
 
@@ -79,7 +85,8 @@ enum Unread {
     Led(LeadershipProofs),
     /// For a snapshot: those that this node has pinned.
     Pinned(Vec<PartitionId>),
-    /// For a stale read: those of which this node has a replica, with the read that each has to admit.
+    /// For a stale read: those of which this node has a replica, with the read that each has to admit and its
+    /// limit on the age.
     Stored(Vec<PartitionId>, StaleTarget, Option<Duration>),
 }
 
@@ -100,7 +107,8 @@ impl Unread {
                 // confirmation. `promise_count` shows whether it has promised another leader since its last
                 // vote.
                 let caller = (gateway.id, request.promise_count);
-                // The gateway reads the others separately, and retries until they are ready.
+                // A leader that is still expiring overdue keys is not ready. The gateway reads such
+                // partitions separately, and retries until they are.
                 let is_ready = |p: &&Partition| p.log.is_leader() && is_wanted(p) && !p.is_catching_up(ctx);
                 let ready: PartitionSet = replicas.iter().filter(is_ready).map(|p| p.id).collect();
                 let mut proofs = LeadershipProofs::begin(ctx, replicas, caller, |p| ready.contains(p.id));
@@ -169,7 +177,7 @@ struct SweepPart {
     /// The partitions that the page covers (invariant 1).
     covered: PartitionSet,
     merge: PageMerge,
-    /// The age of the oldest replica so far.
+    /// For a stale read, the age of the oldest replica so far. `None` if that is unknown.
     age: Option<Duration>,
     /// When it replies with the partitions that it has read by then.
     deadline: Time,
@@ -178,8 +186,8 @@ struct SweepPart {
 impl SweepPart {
     fn new(ctx: &Context, asker: Asker, unread: Unread) -> SweepPart {
         let scan = &asker.request.scan;
-        // This node's share of the page is that of the ring's partitions. But it may have a key of every
-        // folder.
+        // This node's share of the page is that of the ring's partitions. A scan of folders is not divided,
+        // because this node may have a key in every folder.
         let whole =
             if scan.folders.is_some() { unread.count() } else { to_usize(ctx.partitions.count().into()) };
         let budget = share_of(ctx, scan.budget, unread.count(), whole);
@@ -259,6 +267,8 @@ impl SweepPart {
         let scan = self.merge.scan();
         let keys_max = to_usize(scan.budget.keys_max);
         let expected_work_bytes = PLAIN_WEIGHT * STEP_WORK_BYTES * keys_max / self.partition_count;
+        // How many partitions the group may have beyond its first. A search, which has a filter or an order,
+        // has no predictable work, and neither has a sum over all keys.
         let further_max = match scan.shows {
             Shows::Count if scan.counts_subtrees() => work_left / (2 * STEP_WORK_BYTES),
             Shows::Keys | Shows::Values if !scan.is_search() => {
@@ -303,6 +313,8 @@ impl SweepPart {
         {
             return;
         }
+        // A group that has had its share of the work, or that keeps a late part from replying at all, ends
+        // the page at the key that it has reached.
         let is_overdue = self.deadline <= ctx.now && self.covered.is_empty();
         let has_used_its_work = group.reader.work_bytes >= ctx.config.find_slice_bytes() * group.ids.len();
         if group.reader.is_done() || (group.reader.can_end_early() && (has_used_its_work || is_overdue)) {

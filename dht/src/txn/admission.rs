@@ -2,10 +2,11 @@
 //! coordinate it.
 //!
 //! `txn` runs [`check`] and [`complete_commit`], which return the rejection, so `None` (also from a `?`)
-//! means *accepted*. [`overwritten_keys`] and [`is_contended`] then give the coordinator hints from the local
-//! replicas.
+//! means *accepted*. [`overwritten_keys`], [`is_contended`] and `shares_log` then give the coordinator hints
+//! from the local replicas.
 //!
-//! The client's transaction log has a read point for each partition.
+//! In this file, the *log* is the client's transaction log. It has a read point for each partition in which
+//! the transaction has read.
 //!
 //! A commit with `request.once` is applied at most once, because the partition that decides it remembers its
 //! id for a while. Such a commit has a point: the id of the ring, that partition, and a position that its log
@@ -93,7 +94,8 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
         return Some(Reply::Failed(Failure::PointUnfit));
     };
     // A collection's revision is marked as *joint* if its commit also writes keys outside the collection
-    // (`may_write`). The mark shows that undoing the revision would take back only a part of the commit.
+    // (`may_write`). That is unrelated to joint entries. The mark shows that undoing the revision would take
+    // back only a part of the commit.
     let is_joint = request.may_write();
     let once = request.once.as_mut()?;
     once.point = Some(point);

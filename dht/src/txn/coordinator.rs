@@ -18,7 +18,8 @@
 //! knows nothing of nodes or time. This file starts a run, passes each round's results to its `Stage`, and
 //! ends the run. The stages are in the submodules: `fetching` runs a round of reads, `reading` reads without
 //! locks, `plan` says what to ask of each partition, and `locking` and `deciding` are the two phases of the
-//! commit. `ranges` checks what the transaction has listed, and `kind` tells the kinds of commits apart.
+//! commit. `ranges` checks what the transaction has listed, `placing` collects its places for watchers, and
+//! `kind` tells the kinds of commits apart.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -219,8 +220,7 @@ pub(super) struct Coordinator {
     /// Whether the conclusion has been refused. For a commit with a point, that entry acts as a fence, so
     /// `deny` logs no other.
     is_fenced: bool,
-    /// A commit may also edit one collection, a key space with revisions. This is the result of that edit,
-    /// once it has committed.
+    /// A commit may also edit one collection. This is the result of that edit, once it has committed.
     edited: Option<EditResult>,
     /// The position of the conclusion, which can be the point of further commits.
     next_position: Option<ReadPoint>,
@@ -476,7 +476,8 @@ impl Coordinator {
 
     /// Ends a run that was aborted, or that has waited too long for these keys.
     fn on_interrupted(&mut self, mut keys: Vec<Key>) {
-        // The flag of a transaction that lists is no key of its client.
+        // A transaction that lists plain keys also locks a hidden key, as a flag for readers. That key must
+        // not be reported to the client.
         keys.retain(|key| !key.is_reserved());
         if self.is_repetition() {
             // An earlier sending may have committed, so the run finds that out instead of trying again.

@@ -1,7 +1,7 @@
 //! Serves a client's request for a point, which the client needs before it sends a transaction's commit.
 //!
-//! The gateway (the node that received the request) calls `check`, sends the result of `operation` to the
-//! leader of the partition that will decide the commit, and turns its answer into a `reply`.
+//! The gateway calls `check`, sends the result of `operation` to the leader of the partition that will decide
+//! the commit, and turns its answer into a `reply`.
 //!
 //! A point is a position that this partition's log has reached before the commit is first sent. A partition
 //! recognises a repeated commit by its id, but forgets old ids. With the point 500, the id can only be
@@ -10,8 +10,8 @@
 //!
 //! After a conflict in a collection, the request also reserves the transaction's keys, so that the retry does
 //! not conflict again. It then queues at each key, and the leader answers when it is this transaction's turn
-//! at all of them (see `reservations`). The queues are ordered by the transactions' start times, so its start
-//! time is a transaction's *place*.
+//! at all of them (see `reservations`). The queues are ordered by the transactions' start times, so in this
+//! file a transaction's *place* is its start time.
 //!
 //! The two constants below are estimates. If one is wrong, the partition may forget ids beyond a point that
 //! is still in use. The outcome of such a commit can then stay unknown, but it is never applied twice.

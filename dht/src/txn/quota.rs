@@ -33,8 +33,8 @@ pub(super) const CHECKS_IN_FLIGHT_MAX: usize = 16;
 /// The memory for a key in the transaction's record of reads and writes, its copies and its operation,
 /// without the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 1 << 10;
-/// The same for an *item*, a key of a collection (an etcd-style key space) that the client has read. It needs
-/// no operation, and is only copied into the log entry that commits.
+/// The same for an *item*, here a key of a collection that the client has read. It needs no operation, and is
+/// only copied into the log entry that commits.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 /// A call that needs more than this is large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
@@ -51,7 +51,8 @@ const LARGE_OPERATIONS_DIVISOR: usize = 8;
 pub(super) struct Charge {
     bytes: usize,
     operations: usize,
-    /// Whether the call's transaction certainly writes nothing, so that no rule loses history for it.
+    /// Whether the call's transaction certainly writes nothing. If the ring has history rules, no history is
+    /// discarded to make room for such a call.
     only_reads: bool,
 }
 
@@ -140,8 +141,8 @@ impl Quota {
         // Without a rule, nothing has promised to keep the history.
         let spares_history = charge.only_reads && !ctx.history_rules.all.is_empty();
         if is_only_large_call && !spares_history {
-            // No other large call will return memory. So the node's *history*, its old revisions and events,
-            // has to make room for the retry.
+            // No other large call will return memory. So the node's old revisions and events have to make
+            // room for the retry.
             let lacking_bytes =
                 (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
             // This asks `reclaim` to shrink the history by that much. It is `None` if all history would not

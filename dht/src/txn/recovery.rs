@@ -3,7 +3,7 @@
 //! coordinator. Its timer also expires the ids by which repeated commits are recognized (`forgetting`), and
 //! the keys that retried transactions have reserved (`reservations`).
 //!
-//! A *holder* is a transaction that has locks in a partition.
+//! In this file, a *holder* is a transaction that has locks in a partition.
 //!
 //! For example, the transaction T has locked the key `a` in partition 3, and is decided in partition 9. Its
 //! coordinator crashes, and a write of `a` waits at the leader of partition 3.
@@ -94,8 +94,8 @@ struct TrackedTx {
     backoff: Backoff,
     /// The earliest time for the next status check.
     next_check_at: Time,
-    /// Whether an abort has met its commit. The answer to an abort lacks the places, so a status check
-    /// follows.
+    /// Whether an abort has met its commit. The answer to an abort lacks the transaction's places, which a
+    /// partition with a history needs for the finish. So a status check follows.
     lacks_places: bool,
 }
 
@@ -202,7 +202,7 @@ pub(crate) struct TxRecovery {
     surveyed: PartitionSet,
     next_survey: Option<Time>,
     /// The orphans that are being finished, each with the participants that have yet to answer, and its
-    /// places.
+    /// places if it has committed with any.
     orphans: BTreeMap<TxId, (BTreeSet<PartitionId>, Option<Places>)>,
     /// The timers for old commit ids.
     forgetting: Forgetting,

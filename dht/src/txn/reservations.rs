@@ -43,8 +43,8 @@ const TURN_RUNS: u32 = 2;
 /// A range of plain keys counts as this many keys, so that its head start exceeds that of any commit.
 const KEYS_PER_RANGE: usize = 16;
 
-/// The collection whose queues of prefixes serve the ranges of plain keys. No client can have one of this
-/// name.
+/// A range of plain keys lies in all partitions, so the transactions that list one queue under the name of
+/// this hidden collection, in its partition. No client can have a collection of this name.
 pub(super) fn range_queues() -> Key {
     Key::new(LISTING_FLAG)
 }
@@ -82,9 +82,8 @@ pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, pace: Pace, c
 
 /// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
 pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
-    // A transaction can have two sets of reservations, each under its own start time. Keys in a collection (a
-    // named set of keys in one partition) were reserved when the client fetched its *point*, a log position
-    // that makes the commit idempotent (see `points`). The point has the start time of those.
+    // A transaction can have two sets of reservations, each under its own start time. Keys in a collection
+    // were reserved when the client fetched its point (see `points`). The point has the start time of those.
     if let Some(point) = request.once.as_ref().and_then(|once| once.point)
         && let Some(started_us) = point.started_us
     {
@@ -92,8 +91,7 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
         let end = if is_writer { TurnEnd::Writer } else { TurnEnd::Reader };
         end_turn(ctx, gateway, started_us, [(point.partition, end)].into());
     }
-    // Plain keys, those outside collections, were reserved by an earlier call, whose age is in the log, or by
-    // this one.
+    // Plain keys were reserved by an earlier call, whose age is in the log, or by this one.
     let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
     let Some(started_us) = started_us else { return };
     // The second list overwrites the first, so one written key makes it a writer in that partition.
@@ -103,7 +101,7 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     if request.log.has_ranges() || !request.reserved_prefixes.is_empty() {
         let end = if request.may_write() { TurnEnd::Writer } else { TurnEnd::Reader };
         ends.insert(ctx.partition(&range_queues()), end);
-        // Every node has reserved the ranges.
+        // Every node has reserved the ranges. A message without partitions ends only those reservations.
         for node in ctx.members.in_ring().map(|member| member.node).collect::<Vec<_>>() {
             ctx.send(node, Message::EndTurn { started_us, partitions: Vec::new() });
         }

@@ -1,16 +1,18 @@
 //! A partition's log while a shared log decides its entries, and the shared log's side of that.
 //!
-//! The joined log neither votes nor campaigns. It mirrors the shared log's leader, collects that leader's
-//! proposals for it, and is told which of them are decided. So its state machine cannot tell the two kinds of
-//! log apart. Catching up from another replica, by entries or by a snapshot, works as in any other
-//! membership.
+//! The partition's log is *joined* from its `Join` entry to its release. It neither votes nor campaigns. It
+//! mirrors the shared log's leader, collects that leader's proposals for it, and is told which of them are
+//! decided. So its state machine cannot tell the two kinds of log apart. For example, the leader's proposal
+//! gets index 42 here (`propose_part`), is passed to the shared log as a part (`take_part`), and returns to
+//! every member when it is decided (`decide_part`). Catching up from another replica, by entries or by a
+//! snapshot, works as in any other membership.
 //!
 //! Invariants:
 //! 1. A log is joined exactly while `led_by` is [`Ballot::SHARED`], so snapshots carry that state.
-//! 2. Only the entry of a release ends it.
-//! 3. It has undecided entries only while it leads, and never writes them.
-//! 4. It does not write the parts either. The caller writes the shared log's update before any later one of
-//!    this log.
+//! 2. Only the entry of a release ends that state.
+//! 3. A joined log has undecided entries only while it leads, and never writes them to disk.
+//! 4. It does not write the decided parts either, because the shared log's records have them. The caller
+//!    writes the shared log's update before any later one of this log.
 //!
 //! Source: `docs/design/shared-logs.md`.
 
@@ -25,16 +27,19 @@ use std::sync::Arc;
 /// What a joined log knows of its shared log.
 #[derive(Clone, Debug)]
 pub(super) struct Mirror {
+    /// The id of the shared log.
     pub(super) log: PartitionId,
+    /// Whether this replica leads the partition. Its `Role` is that of a follower even then.
     pub(super) leads: bool,
     /// Whether the leader has proposed the release.
     pub(super) is_sealed: bool,
+    /// Whether this follower has caught up with the shared log's leader.
     pub(super) is_current: bool,
     /// The last proposal that was passed to the shared log.
     taken: Index,
     /// The last proposal that a follower may know to be decided.
     pub(super) highest_sent: Index,
-    /// The members that wait for the proposals after `taken`.
+    /// The members whose gateways wait for the proposals after `taken`. See [`Replica::announce_to`].
     pub(super) awaited_by: SmallVec<NodeId, 2>,
 }
 
@@ -95,12 +100,14 @@ impl<C: Payload> Replica<C> {
         self.mirror.is_some() && self.synced_chosen() >= self.members.index
     }
 
-    /// Records that the shared log has adopted this one. Every member then has its entries.
+    /// Records that the shared log has adopted this one, and so decides its next entries. Every member then
+    /// has the earlier ones, so they can be truncated.
     pub fn on_adopted(&mut self) {
         self.chosen_by_all = self.chosen;
     }
 
-    /// Makes a joined log follow `leader`, which is another node.
+    /// Makes a joined log follow `leader`, which is another node, or `None` while the partition has no
+    /// leader.
     pub fn follow_shared(&mut self, leader: Option<NodeRef>, is_current: bool, out: &mut Outbox<C>) {
         if self.mirror.is_none() {
             return;
@@ -132,6 +139,7 @@ impl<C: Payload> Replica<C> {
         self.without_writing(|replica| replica.log.truncate_suffix(replica.chosen));
     }
 
+    /// [`Replica::propose`] for a joined log. The entry stays here until [`Replica::take_part`] takes it.
     pub(super) fn propose_part(&mut self, command: C) -> Option<Index> {
         if self.leading_mirror()?.is_sealed {
             return None;
@@ -168,6 +176,7 @@ impl<C: Payload> Replica<C> {
         if let Some(mirror) = self.mirror.as_mut().filter(|mirror| mirror.leads) {
             mirror.is_sealed = true;
             // The members may resume their own log before this leader knows, so no further read is served.
+            // Reads now wait for the index of the release, which ends this leadership.
             mirror.highest_sent = self.log.last() + 1;
         }
     }
@@ -203,8 +212,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Makes a change that a replay derives from the shared log. It is written only if earlier changes are
-    /// unwritten.
+    /// Makes a change that need not be written, because a replay derives it from the shared log (invariant
+    /// 4). If earlier changes are still unwritten, the next update includes this one too.
     #[inline]
     fn without_writing(&mut self, change: impl FnOnce(&mut Replica<C>)) {
         let was_written = self.written.is_some() && !self.has_unwritten_state();

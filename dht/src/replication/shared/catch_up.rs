@@ -1,17 +1,22 @@
-//! A member of a shared log whose partitions are not all in step with that log, and those who ask what it has
-//! voted for.
+//! Handles a member of a shared log whose replicas are out of step with that log. It also counts a member's
+//! votes in its shared logs for freshness checks and forced recovery.
 //!
-//! A shared log's snapshot is only its table. The data comes from each partition's other replicas, as for any
-//! lagging member. The member also reports the partitions that it lacks, and the leader releases them, so
-//! that they stop running ahead.
+//! A shared log's snapshot is only its *table*, which has each partition's last index. The data comes from
+//! each partition's other replicas, as for any lagging member. A replica is *lacking* if it is behind this
+//! member's own table, and *awaited* if it is behind the table of a snapshot that was offered. The member
+//! reports both kinds, and the leader releases them, so that they stop running ahead.
+//!
+//! For example, C was down while the others truncated the shared log. It is offered a table in which
+//! partition 7 is at index 90, but its replica is at 42. C fetches a snapshot of partition 7, asks for the
+//! table again, and installs it.
 //!
 //! Invariants:
 //! 1. A member accepts no undecided part that it cannot apply.
 //! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never
 //!    drops an entry for which it has voted without having that entry's effects.
 //! 3. A damaged replica is repaired only by a snapshot with all parts that this node has applied.
-//! 4. It votes for no new part at an index that its replica has from entries which an offline recovery has
-//!    lost. It discards that replica first.
+//! 4. An offline recovery (`kvnode data recover`) can lose entries of a shared log whose parts a replica
+//!    still has. The member votes for no new part at such an index before it has discarded that replica.
 
 use super::state::{LogState, send};
 use crate::context::Context;
@@ -33,25 +38,27 @@ impl Partition {
     /// Whether this replica has all parts that the shared log of its members has decided, and none that this
     /// log lacks.
     pub(crate) fn is_in_step_with(&self, shared: &Partition) -> bool {
-        // The table itself supplies a release.
+        // A release takes an index, but is no part. A replica gets it from the table.
         let last_part = |row: TableRow| row.index.saturating_sub(u64::from(!row.is_joined));
         let (join, chosen) = (self.log.members().index, self.log.chosen());
         let decided = last_part(shared.table.row(self.id));
         if chosen <= decided || self.log.shared_log().is_none() {
             return chosen >= decided;
         }
+        // The replica is ahead of the table. It is still in step if the undecided entries have its parts.
         let mut table = shared.table.clone();
         for op in shared.log.undecided_ops() {
             table.apply(op);
         }
         let row = table.row(self.id);
-        // A later `Join` than the table knows has yet to be adopted.
+        // If the `Join` is later than the row, it has yet to be adopted, and no part can follow it.
         chosen <= if join > row.index { join } else { last_part(row) }
     }
 }
 
 impl Replicas {
-    /// Prepares a message for a shared log, and returns false if it has to be dropped.
+    /// Prepares a Paxos message for a shared log, and returns false if it has to be dropped. This may create
+    /// the log, and may cut entries off an `Accept`.
     pub(in crate::replication) fn admit_to_shared(
         &mut self,
         ctx: &mut Context,
@@ -67,7 +74,7 @@ impl Replicas {
         if !self.sharing.recovered_ahead.is_empty() {
             self.discard_contradicted(ctx, from, id, message);
         }
-        // Another set of members with the same id has another membership.
+        // The id is a short hash, which two sets of members may share. Their membership indexes then differ.
         let Some(shared) = self.all.get(id).filter(|shared| shared.log.members().index == message.membership)
         else {
             return false;
@@ -76,14 +83,16 @@ impl Replicas {
             && !self.damaged.is_empty()
             && chosen < shared.log.last() - shared.log.retained_entries()
         {
-            // The promise would make the candidate give up and wait for data, which this node may have lost.
+            // The candidate lacks entries that this node has truncated. A promise would make it give up and
+            // wait for their effects, which this node's damaged replicas may have lost.
             return false;
         }
         let lacking = &self.sharing.log(id).lacking;
         if let PaxosBody::Accept { after, entries, chosen, .. } = &mut message.body
             && !(lacking.is_empty() && self.damaged.is_empty())
         {
-            // Invariant 1. The leader sends the rest again, and by then the others have usually decided it.
+            // The `Accept` is cut at the first undecided entry that this node could not apply (invariant 1).
+            // The leader sends the rest again, and by then the others have usually decided it.
             let is_unusable = |part: &Part<Command>| {
                 lacking.contains(&part.partition) || self.damaged.contains_key(&part.partition)
             };
@@ -103,7 +112,9 @@ impl Replicas {
         true
     }
 
-    /// Notes a replica from the WAL whose last parts no member's shared log may have any more (invariant 4).
+    /// Notes a replica from the WAL that is ahead of its shared log, if the directory has had an offline
+    /// recovery, which its high boot number shows. Its last parts may then be in no member's shared log
+    /// (invariant 4).
     pub(in crate::replication) fn note_if_ahead(&mut self, ctx: &Context, replica: &Partition) {
         let Some(id) = replica.log.shared_log() else { return };
         let decided = self.all.get(id).map_or(0, |shared| shared.table.row(replica.id).index);
@@ -112,8 +123,10 @@ impl Replicas {
         }
     }
 
-    /// Invariant 4. A leader that hands out such an index again has the partition without the lost parts, so
-    /// its replica replaces this one. Only refusing the vote would block the log, including the release.
+    /// Discards each replica that `note_if_ahead` has noted, if this `Accept` has a new part at an index
+    /// which the replica has already (invariant 4). A leader that hands out such an index again has the
+    /// partition without the lost parts, so its replica replaces this one. Only refusing the vote would block
+    /// the log, including the release.
     #[cold]
     fn discard_contradicted(
         &mut self,
@@ -132,13 +145,15 @@ impl Replicas {
         let decided = usize::try_from(chosen.saturating_sub(*after)).unwrap_or(usize::MAX);
         let new = entries.iter().skip(decided).filter(|entry| entry.created_by == *ballot);
         for part in new.flat_map(|entry| entry.parts()) {
+            // Only a replica that has not advanced since it was noted is discarded.
             let Some(replica) = self.all.get(part.partition) else { continue };
             let own = replica.log.chosen();
             if part.index > own || self.sharing.recovered_ahead.get(&part.partition) != Some(&own) {
                 continue;
             }
             self.sharing.recovered_ahead.remove(&part.partition);
-            // A joined log has no votes. It goes back so far that the leader's snapshot is newer.
+            // A joined log has no votes, so it can be replaced. The new one starts so early that the leader's
+            // snapshot is newer.
             let index =
                 self.all.get(id).map_or(0, |shared| shared.table.row(part.partition).index.saturating_sub(1));
             let Membership { index: join, nodes } = replica.log.members().clone();
@@ -152,8 +167,8 @@ impl Replicas {
         }
     }
 
-    /// Adds decided parts to the log of a damaged replica (invariant 3). Returns false if there is none that
-    /// they continue.
+    /// Adds decided parts to the log of a damaged replica (invariant 3). Returns false if there is no such
+    /// log, or the parts do not continue it.
     #[cold]
     pub(super) fn decide_in_damaged(&mut self, partition: PartitionId, parts: &[Part<Command>]) -> bool {
         let Some(log) = self.damaged.get_mut(&partition) else { return false };
@@ -169,8 +184,9 @@ impl Replicas {
         log.map(|log| log.chosen()).max(self.removed_at.get(&id).copied()) >= Some(index)
     }
 
-    /// Asks the other replicas for what this node's partitions lack, and returns the joined ones that it
-    /// cannot apply. The request for an `unadopted` partition tells a member that has missed the `Join`.
+    /// Asks the other replicas for what this node's partitions lack, and returns the partitions that the
+    /// leader should release for this member. It also asks for the `unadopted` partitions, because that
+    /// request makes a member that has missed the `Join` catch up.
     pub(super) fn catch_up_partitions(
         &mut self,
         ctx: &mut Context,
@@ -218,9 +234,9 @@ impl Replicas {
         ctx.disk.is_full() || ctx.disk.is_exhausted() || self.sharing.logs.get(&id).is_some_and(has_waited)
     }
 
-    /// Whether a partition that another replica has outrun should wait for its shared log, instead of
+    /// Whether a replica that has found another one ahead of it should wait for its shared log, instead of
     /// fetching a snapshot. A joined partition retains no entries, so even a lag of one entry would cost a
-    /// snapshot.
+    /// snapshot. The wait ends if the shared log decides nothing for `snapshot_timeout`.
     pub(in crate::replication) fn awaits_shared_log(
         &mut self,
         ctx: &Context,
@@ -242,7 +258,8 @@ impl Replicas {
         }
     }
 
-    /// Installs a shared log's snapshot if invariant 2 allows it. If not, the request is repeated.
+    /// Installs a shared log's snapshot if invariant 2 allows it. If not, it notes the partitions that are
+    /// behind as `awaited`, and the request is repeated later.
     pub(super) fn on_shared_snapshot(
         &mut self,
         ctx: &mut Context,
@@ -259,7 +276,7 @@ impl Replicas {
             return;
         }
         let behind = table.rows().filter(|(partition, row)| {
-            // The table itself supplies a release.
+            // A joined replica need not have its release yet, because it gets that from the table.
             let is_joined =
                 self.all.get(*partition).is_some_and(|replica| replica.log.shared_log() == Some(id));
             !self.has_reached(*partition, row.index.saturating_sub(u64::from(is_joined && !row.is_joined)))
@@ -288,9 +305,9 @@ impl Replicas {
         self.update_mirrors(ctx, id, false);
     }
 
-    /// Campaigns if the leader has yet to serve, and offers a snapshot for which this member has long lacked
-    /// the data. The leader's replica may be damaged. Only an election among the others then recovers the
-    /// entries that it has truncated.
+    /// Campaigns if this member has long lacked the data for the snapshot that its leader offers, and that
+    /// leader does not serve yet, which the snapshot's `led_by` shows. The leader's replica may be damaged.
+    /// Only an election among the others then recovers the entries that it has truncated.
     fn replace_stuck_leader(
         &mut self,
         ctx: &mut Context,
@@ -310,8 +327,9 @@ impl Replicas {
         }
     }
 
-    /// Returns the function that gives a replica's `votes_end`, counting this node's votes in the shared
-    /// logs.
+    /// Returns the function that gives a replica's `votes_end`: the highest index that may have been decided
+    /// with this node's vote. For a joined partition, that includes the parts for which this node has voted
+    /// in the shared log, and which the replica does not have.
     pub(crate) fn votes_ends(&self) -> impl Fn(&Partition) -> Index + use<> {
         let mut ends = BTreeMap::<PartitionId, Index>::new();
         let mut raise =

@@ -1,6 +1,7 @@
 //! Builds the entries of a shared log from the proposals of its partitions.
 //!
-//! A flush moves all new proposals into one entry, or into several if they are too many.
+//! Each proposal of a joined partition becomes a part of the *draft*, which is the shared log's next entry.
+//! The draft is proposed when it is full, and at the end of each flush.
 //!
 //! Invariants:
 //! 1. A partition's proposals enter the shared log in their order, and before its release.
@@ -46,8 +47,8 @@ impl Sharing {
 
 impl Replicas {
     /// Whether this node can propose in all these partitions with one entry of a shared log. A partition's
-    /// own log would not do even for one partition: it does not skip the entries that follow one which an
-    /// election has replaced.
+    /// own log would not do even for one partition. A joint entry may rest on undecided entries before it,
+    /// and only a shared log skips it if an election has replaced one of those.
     pub(crate) fn can_propose_together(&self, ids: &[PartitionId]) -> bool {
         let log_of = |id: &PartitionId| {
             let log = &self.all.get(*id)?.log;
@@ -65,10 +66,12 @@ impl Replicas {
         ids: &[PartitionId],
         mut propose: impl FnMut(&mut Context, &mut Partition),
     ) {
+        // Earlier proposals go first, while a full draft may still be ended.
         for id in ids {
             self.draft_proposals(ctx, *id);
         }
         for id in ids {
+            // Unlike `draft_proposals`, this does not end the draft when it is full (invariant 2).
             self.change(*id, |replica| propose(ctx, replica));
             while self.draft_next(ctx, *id).is_some() {}
         }
@@ -84,7 +87,8 @@ impl Replicas {
         }
     }
 
-    /// Adds a partition's oldest new proposal to the draft of its shared log, and returns that log.
+    /// Adds a partition's oldest new proposal to the draft of its shared log, and returns that log. `None` if
+    /// the partition is not joined, or has no new proposal.
     fn draft_next(&mut self, ctx: &Context, id: PartitionId) -> Option<PartitionId> {
         let replica = self.all.get_mut(id)?;
         let (log, part) = (replica.log.shared_log()?, replica.log.take_part(id)?);
@@ -112,6 +116,7 @@ impl Replicas {
         }
     }
 
+    /// Turns the draft into an entry. It is dropped if this node no longer leads the log.
     fn propose_draft(&mut self, log: PartitionId) {
         let Draft { parts, wire_bytes, work_bytes, awaited_by } =
             core::mem::take(&mut self.sharing.log(log).term.draft);

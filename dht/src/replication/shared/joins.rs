@@ -1,8 +1,12 @@
 //! Creates and drops shared logs, and moves partitions into them and out of them.
 //!
-//! A partition's leader asks for an invitation and logs `Join`. Each member reports that entry to the shared
-//! log's leader, which adopts the partition or cancels the join. It releases a partition that must use its
-//! own log.
+//! A partition's leader asks the shared log's leader for an *invitation*, which says that all members keep up
+//! with that log, and then logs `Join`. Each member reports that entry to the shared log's leader. That
+//! leader *adopts* the partition once all have reported, and so begins to decide its entries, or else cancels
+//! the join. It also releases a partition that must use its own log.
+//!
+//! `tend_shared_logs` takes all these steps. It runs periodically, and also when `Sharing::tend_at` has asked
+//! for it.
 //!
 //! Invariants:
 //! 1. A partition is adopted only when all members have synced its `Join` as decided. So each can apply the
@@ -42,7 +46,7 @@ const BULK_DELAYS: u32 = 60;
 const DISTANCE_MAX: Duration = Duration::from_millis(25);
 /// How long an invitation holds.
 const INVITATION_TIME: Duration = Duration::from_secs(2);
-/// How long a refusal holds. Its member repeats it every second.
+/// How long a member's report that it is unwilling to share logs holds. The member repeats it every second.
 const REFUSAL_TIME: Duration = Duration::from_secs(5);
 
 /// The local replicas that have the members of one shared log.
@@ -54,6 +58,7 @@ struct Replicated {
     unadopted: Vec<PartitionId>,
     /// The ones that this node leads, and that are ready to join.
     ready: Vec<PartitionId>,
+    /// Whether any of them is joined.
     has_joined: bool,
 }
 
@@ -63,10 +68,12 @@ fn is_willing(ctx: &Context) -> bool {
     ctx.config.shares_logs && ctx.layout().rule != PlacementRule::Scattered
 }
 
+/// Whether this node leads the shared log, all its members keep up, and none has refused to share lately.
 fn may_invite(ctx: &Context, shared: &Partition, term: &Term) -> bool {
     shared.log.is_steady() && is_willing(ctx) && term.refused_until <= ctx.now
 }
 
+/// Whether a member is within [`DISTANCE_MAX`]. One whose distance is not measured yet is not.
 fn is_near(ctx: &Context, node: &NodeRef) -> bool {
     let distance = || ctx.members.get(node.id).and_then(Member::distance);
     node.id == ctx.me.id || distance().is_some_and(|distance| distance <= DISTANCE_MAX)
@@ -108,8 +115,8 @@ fn is_ready(ctx: &Context, replica: &Partition) -> bool {
             && (!member.is_catching_up || members.nodes.len() == 1)
             && !ctx.is_stopping(node.id)
             && is_near(ctx, node)
-            // A node remembers a proof of death for as long as invariant 3 needs only for one of its own
-            // kind.
+            // Durable and memory-only nodes share no log. Invariant 3 rests on proofs of death, and a node
+            // remembers those long enough only for nodes of its own kind.
             && node.id.is_durable() == ctx.me.id.is_durable()
     };
     let is_placed = || {
@@ -176,6 +183,7 @@ impl Replicas {
         }
         for id in self.shared_logs().map(|shared| shared.id).collect::<Vec<_>>() {
             let Some(replicated) = survey.remove(&id) else {
+                // No local replica has these members. The log keeps its votes, because they may meet again.
                 self.sharing.log(id).is_dormant = true;
                 // Its table may still name partitions that a forced recovery has taken away.
                 self.lead_shared_log(ctx, id);
@@ -187,6 +195,7 @@ impl Replicas {
             if shared.log.leader().is_none() && !self.elections.contains_key(&id) {
                 self.schedule_election(ctx, id, ElectionDelay::RandomUnlessFirst);
             }
+            // The rebalancer has ignored the log while it was dormant, and now has to place its leader.
             if core::mem::take(&mut self.sharing.log(id).is_dormant) {
                 self.notices.push(PartitionNotice::Changed(id));
             }
@@ -217,8 +226,8 @@ impl Replicas {
                 && replicated.ready.len() <= JOINS_MAX
                 && !self.sharing.disputed.contains(&replica.id)
                 && is_ready(ctx, replica)
-                // An offline recovery can put a partition behind its row. Its `Join` would be neither adopted
-                // nor cancelled.
+                // An offline recovery can put a partition behind its index in the shared log's table. Its
+                // `Join` would then be neither adopted nor cancelled.
                 && self.all.get(id).is_none_or(|shared| shared.table.row(replica.id).index < replica.log.chosen())
             {
                 replicated.ready.push(replica.id);
@@ -236,6 +245,7 @@ impl Replicas {
         let Some(members) = self.iter().map(|replica| replica.log.members()).find(has_id) else {
             return;
         };
+        // This node may have dropped such a log already (invariant 3).
         if members.nodes.iter().any(|node| ctx.process.is_dead(node.id)) {
             return;
         }
@@ -257,6 +267,7 @@ impl Replicas {
             (is_unknown || ctx.process.is_dead(node.id)) && !logs.any(|log| log.members().contains(node.id))
         };
         let Some(gone) = shared.log.members().nodes.iter().find(is_gone) else { return };
+        // Without a proof of death, only this record keeps the log from being created again (invariant 3).
         if !ctx.process.is_dead(gone.id) {
             self.sharing.forgotten.insert(id);
         }
@@ -307,7 +318,8 @@ impl Replicas {
         }
     }
 
-    /// Called when a replica's membership has changed, or a joined one has synced.
+    /// Called when a replica's membership has changed, or a joined one has synced. A synced `Join` has to be
+    /// reported, and a partition that has just been released must not join again at once.
     pub(in crate::replication) fn on_log_changed(&mut self, ctx: &Context, id: PartitionId) {
         let Some(replica) = self.all.get_mut(id) else { return };
         let was_joined = core::mem::replace(&mut replica.was_joined, replica.log.shared_log().is_some());
@@ -355,7 +367,8 @@ impl Replicas {
                 if !may_invite(ctx, shared, term) {
                     return;
                 }
-                // Earlier votes prove nothing. The others may have dropped the log while this node was paused (invariant 2).
+                // Earlier votes prove nothing. The others may have dropped the log while this node was paused
+                // (invariant 2). So the invitation waits for a new vote of each member.
                 if term.invitees.is_empty() {
                     term.awaited_voters = shared.log.members().nodes.iter().map(|node| node.id).collect();
                 }
@@ -397,6 +410,8 @@ impl Replicas {
         }
     }
 
+    /// At the leader: counts a member's synced `Join` entries, and releases the partitions that it cannot
+    /// use.
     fn on_report(&mut self, ctx: &mut Context, from: NodeRef, id: PartitionId, report: Report) {
         let Some(shared) = self.all.get(id).filter(|shared| shared.log.is_serving()) else { return };
         let term = &mut self.sharing.log(id).term;
@@ -503,7 +518,8 @@ impl Replicas {
         size_bytes: usize,
         work_bytes: usize,
     ) -> bool {
-        // A full link gives small messages their own share, which a shared log would lose behind medium ones.
+        // On a full link, small messages have a share of their own. The messages of one log stay in order, so
+        // in a shared log the small writes would wait behind a medium one all the same.
         let blocks_link = || replica.log.members().nodes.iter().any(|node| ctx.is_link_full(node.id));
         replica.log.shared_log().is_some()
             && (is_bulky(&ctx.config, size_bytes, work_bytes)

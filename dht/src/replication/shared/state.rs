@@ -19,14 +19,17 @@ pub(in crate::replication) struct Sharing {
     pub(super) forgotten: BTreeSet<PartitionId>,
     /// The partitions whose replicas differ.
     pub(super) disputed: Vec<PartitionId>,
-    /// The replicas that a repaired directory has had ahead of their shared logs, each with its index then.
+    /// The replicas that were ahead of their shared logs when this node started from a repaired directory,
+    /// each with its decided index at that time.
     pub(super) recovered_ahead: BTreeMap<PartitionId, Index>,
+    /// No partition begins to join before this time, so that many joins are spread out.
     pub(super) next_joins: Time,
     /// When `tend_shared_logs` is due, apart from its regular calls.
     pub(in crate::replication) next_tending: Option<Time>,
 }
 
 impl Sharing {
+    /// The state of a shared log, which is created on first use.
     pub(super) fn log(&mut self, id: PartitionId) -> &mut LogState {
         self.logs.entry(id).or_default()
     }
@@ -39,19 +42,22 @@ impl Sharing {
 /// The state of one shared log.
 #[derive(Debug, Default)]
 pub(super) struct LogState {
-    /// What the joined partitions have been told.
+    /// This member's role, as the joined partitions were last told.
     pub(super) standing: Standing,
     pub(super) term: Term,
     /// Whether no local replica has its members. It then holds no elections.
     pub(super) is_dormant: bool,
+    /// Until when the leader's invitation lets the partitions that this node leads join.
     pub(super) invited_until: Time,
     /// The partitions whose local replicas lack entries that this log has decided.
     pub(super) lacking: BTreeSet<PartitionId>,
     /// The partitions whose local replicas are behind the last snapshot that was offered.
     pub(super) awaited: BTreeSet<PartitionId>,
+    /// Since when `awaited` has not been empty.
     pub(super) awaited_since: Time,
-    /// When this member last campaigned because they stayed behind.
+    /// When this member last campaigned because the `awaited` replicas stayed behind.
     pub(super) campaigned_at: Time,
+    /// The earliest times of the next request for the partitions' entries, and for this log's snapshot.
     pub(super) next_catch_up: Time,
     pub(super) next_snapshot_request: Time,
     /// Since when another replica of a joined partition is known to be ahead, while this log has decided
@@ -65,6 +71,7 @@ pub(super) struct Standing {
     pub(super) leader: Option<NodeRef>,
     /// The ballot under which this node serves as the leader, if it does.
     pub(super) term: Option<Ballot>,
+    /// Whether this member serves as the leader, or has caught up with the leader.
     pub(super) is_current: bool,
 }
 

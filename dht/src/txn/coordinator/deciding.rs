@@ -68,7 +68,7 @@ impl Coordinator {
         let keys = self.participants[self.decider_index()].keys.clone();
         let action = self.conclusion(self.accesses(keys));
         let operation = match self.tx {
-            // This node's *gateway* numbers its writes in a *session* with each partition, so that each is
+            // This node's gateway numbers its writes in a client session with each partition, so that each is
             // applied once. The transaction's id is such a number, reserved for the conclusion. The gateway
             // fills in `acked_up_to`.
             Some(tx) => GatewayOp::ExecuteWithSeq(
@@ -88,8 +88,8 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Evaluated(evaluated))) => {
                 return self.on_concluded(&evaluated);
             }
-            // The commit also has a part in a *collection*, an etcd-like key space. Unless that part is
-            // refused, this goes on to `on_concluded` too.
+            // The commit also uses a collection. Unless the collection refuses it, this goes on to
+            // `on_concluded` too.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Concluded(concluded))) => {
                 return self.on_concluded_with_collection(*concluded);
             }
@@ -215,6 +215,7 @@ impl Coordinator {
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
         let commits = self.is_committed;
+        // The finishes of a commit carry its places. If some are unknown, this round asks for them first.
         if commits && self.ask_for_places() {
             return;
         }

@@ -1,7 +1,8 @@
 //! Commits with one joint entry, in place of both phases, if all partitions of the transaction share a log.
 //!
 //! The coordinator sends the whole transaction to the leader of the decision partition. The result is handled
-//! like that of a conclusion without locks.
+//! like that of a conclusion without locks. If the leader declines the commit, for example because the
+//! partitions no longer share a log, the same run goes on in two phases.
 //!
 //! Invariant: a run takes locks only if it has asked for no joint entry, or the decision partition has logged
 //! its refusal.
@@ -31,6 +32,7 @@ impl Coordinator {
             && self.participants.iter().map(Participant::wire_bytes).sum::<usize>() <= JOINT_BYTES_MAX
     }
 
+    /// Sends the whole commit, with the ticket that its conclusion would carry.
     pub(super) fn decide_jointly(&mut self) {
         let ticket = match self.kind {
             CommitKind::WithPoint { id, point } => {
@@ -50,6 +52,7 @@ impl Coordinator {
         self.submit(Stage::Deciding, SmallVec::from([(0, self.decider, operation)]));
     }
 
+    /// Starts the two-phase commit, either at once or after the leader has declined a joint entry.
     pub(super) fn begin_two_phases(&mut self) {
         self.is_joint = false;
         self.stage = Stage::AllocatingId;
@@ -61,6 +64,7 @@ impl Coordinator {
         if let Some(CommandResult::Joint(joint)) = applied(&result) {
             return self.on_joint_result(joint);
         } else if applied(&result) == Some(&CommandResult::Aborted) {
+            // This is how the leader declines. It has logged that, so no joint entry can follow.
             self.begin_two_phases();
         } else if result == OperationResult::Rejected(Rejection::Locked) {
             // The answer does not say which key it has waited for.
@@ -71,6 +75,8 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Handles an applied joint entry. It has one version for each participant, and one list with the values
+    /// that they all have read, in the order of the participants.
     fn on_joint_result(&mut self, joint: &JointResult) -> Result<(), Failure> {
         let mut reads = joint.evaluated.reads.as_slice();
         for (index, version) in (0..self.participants.len()).zip(&joint.versions) {

@@ -42,7 +42,7 @@ struct Refusals {
 
 impl Coordinator {
     /// Starts the commit, or the locking of a transaction that only reads. If no partition needs locks, the
-    /// decision follows at once.
+    /// decision follows at once. If the partitions share a log, it asks for a joint entry instead of locks.
     pub(super) fn lock(&mut self) {
         // `plan` chooses the decision partition, and fills `participants`.
         if let Err(failure) = self.plan() {
@@ -153,7 +153,8 @@ impl Coordinator {
         let mut keys = participant.keys.clone();
         if participant.id == self.decider && !self.log.has_ranges() {
             // The decision partition's writes travel with the conclusion, so `Access::Reserve` locks the keys
-            // without intents.
+            // without intents. A transaction that has listed ranges takes effect before its conclusion, and
+            // so needs intents there too.
             for written in keys.iter_mut().filter(|planned| planned.access != Access::Read) {
                 written.access = Access::Reserve;
             }
@@ -310,8 +311,8 @@ impl Coordinator {
 
     /// Sends the write intents that the partitions do not have yet.
     fn write_intents(&mut self) -> Result<(), Failure> {
-        // The decision partition gets its writes with the conclusion. It needs intents only to keep others
-        // from reading past them.
+        // The decision partition gets its writes with the conclusion. It needs intents only if the
+        // transaction has listed ranges, so that reads of those keys wait for the decision.
         let writes_to_decider =
             self.log.has_ranges() && self.participants[self.decider_index()].lacks_intents();
         self.retain_unsent_writes();

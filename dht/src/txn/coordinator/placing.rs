@@ -1,8 +1,10 @@
 //! Collects the places of a transaction that may write a key with a history, for its conclusion and its
 //! finishes.
 //!
-//! A partition that keeps a history adds the place to its answer. If one is missing, for example because the
-//! rule is new, the transaction commits without places. A watch then cannot tell when it has all of it.
+//! A watch of whole transactions needs the places to know up to which index it has to read each participant's
+//! events. A partition that keeps a history adds its place to its answer to the lock request or the
+//! conclusion. If a place is missing, for example because the rule is new, the transaction commits without
+//! places. A watch then cannot tell when it has all events of the transaction.
 //!
 //! Source: `docs/design/watches.md`, "Whole transactions".
 
@@ -23,11 +25,12 @@ use store::transaction::places::{Participants, Place, Places, Role};
 /// What a run knows of its places.
 #[derive(Debug)]
 pub(super) enum Placing {
-    /// It commits without them.
+    /// The run commits without places.
     Omitted,
-    /// It has those of these participants, which exclude the decision partition.
+    /// The run has the places of these participants, which exclude the decision partition.
     Collecting(BTreeMap<PartitionId, Place>),
-    /// It has those, and the whole list as the decision partition has it.
+    /// The run has the places of all other participants, and also the whole list with the decision
+    /// partition's.
     Complete(BTreeMap<PartitionId, Place>, Places),
 }
 
@@ -56,6 +59,7 @@ impl Coordinator {
         OperationResult::Answered(AttemptResult::Applied(answer))
     }
 
+    /// Records the log index with which a partition has answered. `None` means that its answer had no place.
     fn note_place(&mut self, op_index: usize, index: Option<u64>) {
         let Placing::Collecting(others) = &mut self.placing else { return };
         if self.stage == Stage::Deciding
@@ -68,7 +72,8 @@ impl Coordinator {
             && let Some(participant) = self.participants.get(op_index)
             && participant.id != self.decider
         {
-            // A second request has only keys that it writes, and moves the place.
+            // A second request, in `WritingIntents`, has only written keys. Its place replaces that of the
+            // first.
             let only_reads = participant.keys.iter().all(|planned| planned.access == Access::Read);
             let role = if only_reads { Role::Reads } else { Role::Locks };
             match index {
@@ -93,7 +98,8 @@ impl Coordinator {
     }
 
     /// Asks the decision partition for the places of a committed transaction, if the answer to the conclusion
-    /// has lacked its own. Returns whether it has asked.
+    /// has lacked that partition's place, and a participant with writes needs the list. Returns whether it
+    /// has asked.
     pub(super) fn ask_for_places(&mut self) -> bool {
         let (Placing::Collecting(others), Some(tx)) = (&self.placing, self.tx) else { return false };
         let is_needed = others.values().any(|place| place.role == Role::Locks);

@@ -138,7 +138,7 @@ impl Coordinator {
     }
 
     /// Checks that each participant's part fits into one log entry. The decision partition's entry also
-    /// carries the transaction's operations on a collection, a named set of keys in that partition.
+    /// carries the transaction's operations on a collection.
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
         let entry_bytes = |participant: &Participant| {
             let collection_bytes = if participant.id == self.decider { self.collection_bytes() } else { 0 };

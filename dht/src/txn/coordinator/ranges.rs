@@ -2,7 +2,11 @@
 //!
 //! The commit locks all its keys, those of the decision partition too. One sweep then checks that no listed
 //! range has changed, and the conclusion follows. Each partition is unchanged from the listing to its check,
-//! so all of them are at the instant at which the sweep begins. The transaction takes effect at that instant.
+//! so all of them are unchanged at the instant at which the sweep begins. The transaction takes effect at
+//! that instant.
+//!
+//! No read may return a key's old value after that instant. So the commit *flags* its locks, by also locking
+//! a hidden key (`LISTING_FLAG`), which makes the reads of its written keys wait for the decision.
 //!
 //! A retry first queues for the prefixes that it is going to list, all of them in one partition. Its listings
 //! then reserve their ranges at every node (`context::reserved_ranges`).
@@ -89,7 +93,7 @@ impl Coordinator {
         for participant in &mut self.participants {
             for planned in &mut participant.keys {
                 // The coordinator may have to read this key under its lock, and would wait for its own
-                // intent.
+                // intent. So the key is locked without one, and gets it in a later round.
                 if planned.wants_value && matches!(planned.access, Access::Write(_) | Access::Rewrite(_)) {
                     planned.access = Access::Reserve;
                 }
@@ -177,6 +181,7 @@ impl Coordinator {
     }
 }
 
+/// The keys that a check has found changed. The list is empty only if the ranges are unchanged.
 fn changed_keys(page: &ScanPage) -> Vec<Key> {
     page.found.iter().map(|found| found.item.key.clone()).collect()
 }

@@ -74,9 +74,8 @@ impl Coordinator {
         if !request.commit || has_failed_in_later_call {
             self.end_without_writes();
         } else if self.kind.always_concludes() {
-            // Such a commit may also depend on a collection (a key space with its own transactions). Only its
-            // concluding entry can check that collection and the keys of this log at one instant, so it takes
-            // locks even if it has only read.
+            // Such a commit may also depend on a collection. Only its concluding entry can check that
+            // collection and the keys of this log at one instant, so it takes locks even if it has only read.
             if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
             // A repeated commit runs again only if it would fail in case an earlier copy was applied, for
