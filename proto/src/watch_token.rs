@@ -1,6 +1,6 @@
 //! The position of a watch of every change, as the token that clients store.
 //!
-//! Clients can divide a watch among them, each following one [`Share`] of the partitions. A token has a
+//! Clients can divide a watch among them, each following one `Share` of the partitions. A token has a
 //! cursor for each partition of its share, so that tokens can be split and merged. Its checksum also covers
 //! the watched prefixes. The token of a watch of whole transactions has another format, in which an
 //! [`Assembly`] follows the cursors.
@@ -19,7 +19,7 @@ use store::history::Scope;
 
 const FORMAT: u8 = 4;
 const WHOLE_FORMAT: u8 = 5;
-/// Each entry of [`Assembly::ahead`] takes one slot of this size in the token, for its partition and its
+/// Each entry of `Assembly::ahead` takes one slot of this size in the token, for its partition and its
 /// index. An unused slot has zeros.
 const SLOT_BYTES: usize = 12;
 /// The number of slots is a power of two from this one on, because only a token of the same length can be

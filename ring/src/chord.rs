@@ -1,13 +1,15 @@
 //! Chord: routing on a ring of any size, without a table of all members.
 //!
-//! Every node keeps its predecessor, a successor list and a finger table, and finds the successors of any
-//! position in O(log N) hops. A joining node looks up its own position through any known host, fetches its
-//! successor's list, and only then becomes a member. Each member then stabilises periodically with its first
-//! successor: often while the ring changes, rarely while it is stable. Chord's results are only routing
-//! hints. A partition's log is the authority on which nodes hold the partition.
+//! Every node keeps its predecessor, a list of its next successors, and a table of *fingers*, which are nodes
+//! at distances that double. With them it finds the successors of any position in O(log N) hops. A joining
+//! node looks up its own position through any known node, its *host*, fetches its successor's list, and only
+//! then becomes a member. Each member then *stabilises* periodically: it asks its first successor for that
+//! node's neighbours, often while the ring changes, and rarely while it is stable. Chord's results are only
+//! routing hints. A partition's log is the authority on which nodes hold the partition.
 //!
 //! Two rings that were separated merge as soon as one node learns of a node on the other side. It looks up
-//! its own position there, and every node that is displaced as a successor in the process does the same.
+//! its own position there, which is a *self-lookup*. Every node that is displaced as a successor in the
+//! process does the same.
 //!
 //! Invariants:
 //! 1. A node is a member only once it has its successor's complete list.
@@ -113,7 +115,8 @@ pub struct Chord {
     lookups: Lookups,
     stabilise_timer: BackoffTimer,
     fix_fingers_timer: BackoffTimer,
-    /// Peers that stopped responding. One of them may lead to a partitioned-off part of the ring.
+    /// Peers that stopped responding. One of them may lead to a part of the ring that a network partition has
+    /// cut off.
     lost: VecDeque<Peer>,
     /// Whether the current input changed the neighbours, and whether it changed the successor list.
     is_changed: bool,
@@ -144,7 +147,7 @@ impl Chord {
         }
     }
 
-    /// Lets further queries wait longer for their replies, in a ring whose longest round trip is this.
+    /// Adapts the time for which later queries wait for their replies to the ring's longest round trip.
     pub fn set_round_trip(&mut self, round_trip: Duration) {
         let timeout = self.config.reply_timeout + round_trip * 3;
         (self.queries.reply_timeout, self.lookups.reply_timeout) = (timeout, timeout);
@@ -228,6 +231,7 @@ impl Chord {
         if self.phase == ChordPhase::Gone || from.id == self.me.node.id {
             return;
         }
+        // A lost peer is back, and may be in another ring by now.
         if self.lost.iter().any(|p| p.node.id == from.id) {
             self.start_self_lookup(now, Some(from));
         }
@@ -247,6 +251,8 @@ impl Chord {
                 self.on_get_neighbours(now, from, query, position)
             }
             ChordMessage::Neighbours { query, predecessor, successors } => {
+                // The query 0 is an update that nobody has asked for. It counts only from the first
+                // successor.
                 let first = self.neighbours.first().filter(|s| query == 0 && s.node.id == from.id);
                 if let Some(peer) = first.or_else(|| self.queries.finish(from.id, query)) {
                     self.on_neighbours(now, peer, predecessor, &successors);

@@ -28,7 +28,7 @@ pub(crate) enum Consistency {
     /// Linearizable too. The client has asked for it with the parameter `consistent`.
     Consistent,
     /// From the node's catalog, or for keys from any replica, if that is no older than this.
-    /// [`Duration::MAX`] accepts any age.
+    /// `Duration::MAX` accepts any age.
     Stale(Duration),
 }
 

@@ -1,4 +1,4 @@
-//! The writes of `/v1/agent` and `/v1/catalog`. Each is decoded into a [`RegistryChange`] on one *node*,
+//! The writes of `/v1/agent` and `/v1/catalog`. Each is decoded into a `RegistryChange` on one *node*,
 //! which is here Consul's word for a machine.
 
 use crate::body::{self, Members};

@@ -1,6 +1,6 @@
 //! Tracks whether this node can reach the leader of a key space, which is what etcd calls "having a leader".
 //!
-//! Each key space in use has a *monitor*, the type [`Leadership`]. Its *probe* is a linearizable read, so it
+//! Each key space in use has a *monitor*, the type `Leadership`. Its *probe* is a linearizable read, so it
 //! also fails when the node still receives from its peers but cannot reach them. A key space is probed only
 //! when there is doubt: a call needs to know and nothing is known, a member has changed its state, or the
 //! leader has not been heard from for a few seconds. Answered requests and the long poll of the node's watch

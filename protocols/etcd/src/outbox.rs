@@ -50,7 +50,7 @@ impl QueuedResponse {
 struct OutboxState {
     messages: VecDeque<QueuedResponse>,
     bytes: usize,
-    /// The memory of `messages`, from when they exceed [`PREPAID_MESSAGES`] until the queue is empty.
+    /// The memory of `messages`, from when they exceed `PREPAID_MESSAGES` until the queue is empty.
     grant: Option<Grant>,
     /// The node's budget had no room for the grant, so the queue counts as full.
     is_over_budget: bool,

@@ -24,7 +24,7 @@ pub(super) fn framed_range(header: ResponseHeader, ranged: &RangeResult) -> Byte
     encode(header, ranged, 0, BytesMut::extend_from_slice).freeze()
 }
 
-/// Like [`framed_range`], in three buffers, of which the second is the stored value and not a copy. `None`
+/// Like `framed_range`, in three buffers, of which the second is the stored value and not a copy. `None`
 /// unless the range has exactly one item, with a string or bytes.
 pub(super) fn framed_shared(header: ResponseHeader, ranged: &RangeResult) -> Option<[Bytes; 3]> {
     // A stored value starts with one byte for its type.

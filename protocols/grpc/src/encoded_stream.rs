@@ -2,7 +2,7 @@
 //! until the stream ends.
 //!
 //! The method returns an empty stream to the generated server, with the real body in an extension of the
-//! response. [`install`] then swaps the two.
+//! response. `install` then swaps the two.
 
 use crate::GrpcApi;
 use bytes::Bytes;
@@ -84,7 +84,7 @@ pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
 }
 
 /// Waits a while for the memory of a response. Watchers that wake together each encode their own copy of an
-/// event, so they take turns. The grant is empty if the memory has not come, and [`encode`] then tries again.
+/// event, so they take turns. The grant is empty if the memory has not come, and `encode` then tries again.
 pub(crate) async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
     let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
     while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {

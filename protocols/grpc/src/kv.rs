@@ -333,7 +333,7 @@ pub(super) struct PreparedOperation {
 
 /// The results of a batch or transaction, in request order.
 pub(super) struct BatchResults {
-    /// The error with which the node has refused every operation so far, because it is not a member.
+    /// Set while the node has refused every operation so far because it is not a member of a ring.
     refusal: Option<ApiError>,
     /// The bytes left for values, or `None` once a value did not fit.
     bytes_left: Option<usize>,
@@ -406,6 +406,7 @@ fn change_result(key: &str, reply: Reply) -> Result<(u64, Option<Value>), ApiErr
     }
 }
 
+/// Converts the reply to a put. A missing key means that the put has named a version, so it is a conflict.
 fn finish_put(key: &str, reply: Reply) -> Result<v1::PutResponse, ApiError> {
     if let Reply::Refused { refusal: ChangeRefusal::NotFound, version, .. } = reply {
         return Err(version_of_missing_key(key, version));

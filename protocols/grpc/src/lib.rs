@@ -3,6 +3,9 @@
 //! A call is converted to a core request and submitted to the event loop, and the reply is converted to a
 //! response or a status. If the client disconnects, the future is dropped and the core still completes the
 //! operation.
+//!
+//! `endpoint` routes each call. On the *general path*, tonic's generated servers pass it to the module of its
+//! service. `fast_path` serves small and frequent calls on the connection's thread instead.
 
 mod backups;
 mod change_watch;

@@ -1,7 +1,7 @@
 //! The limits that every request passes before it is decoded.
 //!
-//! A request over a count limit gets the same error as from the check after decoding, which still covers
-//! short requests.
+//! A long request is scanned for its counts, because decoding it could take much memory. A short one is
+//! checked only after decoding, and gets the same error.
 
 use core::time::Duration;
 use errors::Diagnostic;
@@ -20,7 +20,7 @@ use service::error::failure;
 use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
 
-/// The state of one operation of a batch, here and in the core.
+/// The memory for the state of one operation of a batch, here and in the core.
 pub(crate) const OPERATION_BYTES: usize = 512;
 
 /// Refuses more than `limit` operations in a request of the method at `path`.

@@ -1,7 +1,10 @@
 //! `Lock` and `Unlock` of `kvnode.v1.Collections`.
 //!
+//! A lock is a queue. Each lease that asks for it gets an *entry*, which is a key, and the oldest entry holds
+//! the lock.
+//!
 //! Invariants:
-//! 1. Only `Unlock` and the end of a lease remove its entry. If a cancelled call did, a paused node could
+//! 1. Only `Unlock` and the end of its lease remove an entry. If a cancelled call did, a paused node could
 //!    release a lock that its client has since acquired through another node.
 //! 2. A wait that fails after the lease was queued has an unknown outcome, because the lease may still become
 //!    the holder.

@@ -19,7 +19,7 @@ use service::scan::{Fill, Page, ScanQuery};
 use store::Key;
 use store::usage::Usage;
 
-/// The fields that give a token its meaning.
+/// The fields of a request to which its page tokens are tied. A token is refused if one of them changes.
 fn listing_of(r: &v1::PageRequest) -> Vec<Key> {
     let order = if r.reverse { "descending" } else { "ascending" };
     let order_by = (!r.order_by.is_empty()).then_some(r.order_by.as_str());
@@ -49,6 +49,7 @@ fn plan_to_wire(ScanPlan { keys_read, indexed_reads, scans, indexes }: ScanPlan)
     v1::FindPlan { indexes, keys_read, indexed_reads, scans }
 }
 
+/// The usage of each folder. The keys that are in no folder are listed under the empty name.
 fn usage_to_wire(page: &Page) -> Vec<v1::Usage> {
     let folders = page.usage.iter().map(|(folder, usage)| (text(folder), *usage));
     let all = folders.chain((page.loose.keys > 0).then(|| (String::new(), page.loose)));

@@ -43,6 +43,7 @@ impl Snapshots for GrpcApi {
         let names = keys.iter().map(|key| Key::new(key.as_bytes())).collect();
         let page = self.snapshot_get(id_from_wire(&snapshot)?, names).await?;
         self.hold_items(page.found.iter().map(|found| &found.item)).await?;
+        // The keys from `page.next` on did not fit, and the client has to ask for them again.
         keys.retain(|key| page.next.as_ref().is_some_and(|next| key.as_bytes() >= next.as_bytes()));
         let documents = page.found.iter().map(|found| document_to_wire(found, self.value_form())).collect();
         Ok(Response::new(v1::SnapshotGetResponse { documents, unread_keys: keys }))

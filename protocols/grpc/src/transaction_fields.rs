@@ -32,8 +32,8 @@ impl GrpcApi {
         Ok((step, finish))
     }
 
-    /// The key and the version of an operation of the kind `check`. `None` for any other, and for one with
-    /// two kinds.
+    /// The key and the version of an operation of the kind `check`, which requires that a key has this
+    /// version, or with 0 is absent. `None` for any other operation, and for one with two kinds.
     pub(crate) fn check_of(&self, op: &v1::Operation) -> Result<Option<(Key, u64)>, ApiError> {
         let Some(check) = &op.check else { return Ok(None) };
         if *op != (v1::Operation { check: Some(check.clone()), ..Default::default() }) {
@@ -79,6 +79,8 @@ pub(crate) fn commit_id_bytes(bytes: &[u8]) -> Result<[u8; COMMIT_ID_BYTES], Api
     })
 }
 
+/// Decodes a client's log within the memory budget. `is_repeated` says that the call repeats a commit, so
+/// that a refusal is an unknown outcome.
 pub(crate) fn decode_log(account: &Account, log: &[u8], is_repeated: bool) -> Result<TxLog, ApiError> {
     check_log_keys(log).map_err(|f| refusal_of_unread(is_repeated, failure(&f, "")))?;
     let log_bytes = transaction_log::keys(log) * LOG_ENTRY_BYTES;

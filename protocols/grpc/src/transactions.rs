@@ -58,8 +58,8 @@ impl GrpcApi {
             steps.push(step);
             finishes.push(finish);
         }
-        // All values that such a call reads go into its response. Those beyond `VALUES_BYTES_MAX` are omitted
-        // instead.
+        // A call that only reads returns all its values, so the core can refuse it early if they cannot fit.
+        // Values beyond `VALUES_BYTES_MAX` are omitted instead, so a higher limit needs no check.
         let only_gets =
             op.is_none() && log.entries.is_empty() && steps.iter().all(|step| step.change.is_none());
         let response_bytes_max =
@@ -185,7 +185,8 @@ impl Transactions for GrpcApi {
         let mut read = self.commit_point(parent, request.clone()).await;
         if !knows_places && read.as_ref().is_err_and(|e| e.diagnostic().code == errors::TRANSACTION_CONFLICT)
         {
-            // A client that sends no place expects no conflict here, so it goes on without a turn.
+            // A client that sends no `place` in the queue of reservations expects no conflict here. So it
+            // gets its point without reserving its keys.
             request.reserved_keys.clear();
             request.reserved_prefixes.clear();
             read = self.commit_point(parent, request).await;

@@ -1,5 +1,8 @@
 //! Scalaris' operations and transactions, which JSON-RPC and Erlang's distribution protocol both serve.
 //!
+//! A *request list* is a client's list of operations, which may end with a commit. An *edit* is here an
+//! operation that changes a plain key.
+//!
 //! [`transaction`] and [`lists`] are pure functions. [`executor::Executor`] runs them against the core.
 
 pub mod executor;

@@ -122,7 +122,7 @@ pub enum MonitorCall {
     NodeInfo,
     /// About the ring.
     ServiceInfo,
-    /// Latencies of operations here, also if those of the ring were asked for.
+    /// The latencies of this process's operations, even if the client has asked for those of the ring.
     Performance,
 }
 
@@ -216,6 +216,7 @@ pub fn call(page: Page, method: &str, params: &[Json]) -> Result<Call, CallError
     Ok(found.unwrap_or(Call::Unknown))
 }
 
+/// The page `/jsonrpc.yaws` has methods of its own, and those of most other pages.
 fn legacy(method: &str, params: &[Json]) -> Result<Option<Call>, CallError> {
     if let Some(rest) = method.strip_prefix("rbr_") {
         return rbr(rest, params);
@@ -404,9 +405,9 @@ fn request(name: &str, inner: &Json) -> Result<Request, CallError> {
     Ok(Request::Operation(k, Operation::Edit(edit)))
 }
 
-/// Accepts untyped values, which Scalaris' Python client sends for test_and_set although Scalaris rejects
-/// them. Anything shaped like a typed value must be a valid one, so that malformed bytes are not stored as an
-/// object.
+/// Accepts both `{"type": ..., "value": ...}` and an untyped value, which Scalaris' Python client sends for
+/// `test_and_set` although Scalaris rejects it. Anything shaped like a typed value must be a valid one, so
+/// that malformed bytes are not stored as an object.
 fn typed_or_raw(json: &Json) -> Result<Value, CallError> {
     if is_typed(json) { value_of_typed(json) } else { value_of_json(json) }
 }

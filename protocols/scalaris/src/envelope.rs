@@ -160,6 +160,7 @@ fn item(page: Page, json: &Json) -> Item {
     }
     let Some(id) = json.member("id") else { return Item::Notification };
     let id = id.clone();
+    // Every method takes a list, so with missing or named parameters the method is not found.
     let Some(Json::Array(params)) = params else {
         return Item::Error { id, error: Error::standard(-32601) };
     };

@@ -1,9 +1,10 @@
 //! Scalaris' API over Erlang's distribution protocol, for its Java client and for `rpc:call` from Erlang.
 //!
 //! The node appears as a hidden Erlang node that runs a fixed list of functions. A client finds its port
-//! through `epmd`, and proves the cookie in a `handshake`. `connection` then reads its frames, `envelope`
-//! finds the function call in each, `call` parses it, and `execute` runs it through [`crate::api`]. [`term`]
-//! is the wire format, and [`value`] maps terms to stored values.
+//! through `epmd`, and proves in a `handshake` that it knows the *cookie*, a shared secret. `connection` then
+//! reads its frames, `envelope` finds the function call in each, `call` parses it, and `execute` runs it
+//! through [`crate::api`]. A *term* is here any Erlang value: [`term`] is its wire format, and [`value`] maps
+//! terms to stored values.
 //!
 //! Invariants:
 //! 1. A call is never refused by closing its connection, because the Java client would resend it forever.

@@ -1,8 +1,11 @@
 //! The HTTP/1.1 fast path for JSON-RPC, on the connection's thread.
 //!
 //! A typical call is a small POST that arrives at once. It costs one read and one write, and builds no header
-//! map. At the first request of any other kind, the connection and its unanswered bytes move to the slow path
-//! permanently.
+//! map. At the first request of any other kind, the connection and its unanswered bytes move permanently to
+//! the *slow path*, which is the client port's general HTTP server.
+//!
+//! Each connection has one task. While the core works on a call, that task can *park*: it waits only for the
+//! next request, and the core's callback writes the response (`shared_socket`).
 //!
 //! Invariants:
 //! 1. The fast path rejects nothing: the slow path detects and reports every invalid request.
@@ -74,7 +77,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads more; false if there is no more.
+    /// Reads more bytes into the buffer. Returns false at the end of the stream, or after an error.
     fn poll_more(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         rewind(&mut self.buffer);
         self.buffer.reserve(READ_BYTES / 2);
@@ -100,7 +103,8 @@ impl Reader {
     }
 
     /// Waits for the core's reply and returns the remaining work; `None` if the client disconnects first. If
-    /// the task `may_park` and no work remains, it learns that only when something else wakes it.
+    /// the task `may_park` and the callback sends the whole response, this returns only when something else
+    /// wakes the task, such as the next request.
     async fn replied(&mut self, mut may_park: bool) -> Option<RemainingWork> {
         poll_fn(|context| {
             let left = self.socket.remaining.take();
@@ -201,7 +205,8 @@ impl JsonRpcConnection<'_> {
             }
             JsonRpcDispatch::FastPath(call, request) => {
                 self.submit(&reader.socket, post.account, call, request);
-                // The account ends with the reply, because this task may sleep on after that.
+                // The call's account ends with the reply, because this task may stay parked after that. Any
+                // remaining work gets a new account.
                 let resume = || self.begin_call(&post.caller);
                 match reader.replied(!head.is_last).await {
                     None => return Ok(false),
@@ -264,7 +269,8 @@ impl JsonRpcConnection<'_> {
         Some(post)
     }
 
-    /// The caller of a request that cannot be cross-site; `None` if authentication fails.
+    /// The caller of a request. It needs no CSRF check, because a request with a browser's headers takes the
+    /// slow path. `None` if authentication fails.
     fn caller(&self, headers: &[httparse::Header<'_>]) -> Option<Caller> {
         if !self.endpoint.info().access.has_users() {
             return Some(Caller::UNAUTHENTICATED);
@@ -285,7 +291,8 @@ impl JsonRpcConnection<'_> {
     /// Parses the head of the current request; `None` if it needs the slow path.
     fn parse_head(&self, reader: &mut Reader) -> Option<Status<FastRequest>> {
         let Reader { buffer, cached_head: (known_bytes, known), .. } = reader;
-        // With authentication on, the same credentials may have lost their permissions.
+        // A head that equals the last one is not parsed again. With authentication on it is, because the same
+        // credentials may have lost their permissions.
         let repeated =
             known.filter(|_| buffer.starts_with(known_bytes) && !self.endpoint.info().access.has_users());
         let (head, caller) = if let Some(head) = repeated {

@@ -5,7 +5,7 @@
 //! - It sorts object members and merges duplicates. Responses keep Scalaris' member order.
 //! - It rewrites the exponents of numbers. IDs are echoed unchanged, so numbers stay text here, and
 //!   [`crate::value`] interprets them.
-//! - It parses at most 128 levels, which a stored value may have without the envelope around it.
+//! - It parses at most 128 levels. A stored value may have that many, and its envelope adds more.
 //! - With integers of any size enabled, it reads an object with the member `$serde_json::private::Number` as
 //!   a number.
 //!

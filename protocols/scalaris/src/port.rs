@@ -48,7 +48,7 @@ impl Protocol for ScalarisProtocol {
         denial(report).map(text_body)
     }
 
-    /// A fragmented request may be missed; the slow path serves it.
+    /// Judges a connection by its first bytes. If they are too few, the slow path serves it.
     fn claims_http1(&self, first: &[u8]) -> bool {
         first.starts_with(b"POST /api/") || first.starts_with(b"POST /jsonrpc.yaws")
     }

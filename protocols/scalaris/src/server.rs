@@ -50,7 +50,7 @@ pub(crate) struct Server {
     api: Api,
     /// Shared by all callers.
     latencies: Arc<Latencies>,
-    /// Set if the value of a single operation does not fit into memory, which the HTTP status reports.
+    /// Set if the value of a single operation does not fit into memory. The response then has the status 507.
     is_refused: AtomicBool,
 }
 
@@ -73,8 +73,8 @@ impl Server {
         Executor::new(&self.api, Equality::Typed)
     }
 
-    /// Holds the memory for results of a list that take `bytes` as JSON. They exist as text until they are
-    /// copied into the body.
+    /// Holds the memory for results that take `bytes` as JSON. That is twice their size, because their text
+    /// is copied into the body.
     fn hold_results(&self, bytes: usize) -> Result<(), Error> {
         Ok(self.api.account().hold(Class::Responses, 2 * bytes)?)
     }

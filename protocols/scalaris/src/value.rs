@@ -25,7 +25,8 @@ use std::io::{self, Write};
 use store::value::{Builder, DEPTH_MAX, ObjectMembers, RawView, View};
 use store::{Data, Value};
 
-/// The bit length of the largest such integer, so that every value that can be written can also be read.
+/// The bit length of the largest integer of `INTEGER_DIGITS_MAX` digits, so that every value that can be
+/// written can also be read.
 const INTEGER_BITS_MAX: u64 = 217_706;
 
 /// The JSON prefix of a value of type `as_is`.

@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub(super) struct FingerTable {
     me: Position,
+    /// By exponent: finger `n` is the first node at least `2^n` after this one.
     table: BTreeMap<u32, Peer>,
-    /// The finger fixed last. The one below it is fixed next.
+    /// The finger that was fixed last, or 128 at the start of a round. The one below it is fixed next.
     next: u32,
 }
 
@@ -39,6 +40,7 @@ impl FingerTable {
         self.table.insert(finger, peer) != Some(peer)
     }
 
+    /// Removes all fingers that are this node. Returns it, if there was one.
     pub(super) fn remove(&mut self, node: NodeId) -> Option<Peer> {
         self.table.extract_if(.., |_, p| p.node.id == node).last().map(|(_, p)| p)
     }

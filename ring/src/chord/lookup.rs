@@ -30,16 +30,17 @@ pub(super) enum LookupPurpose {
 pub(super) struct Lookup {
     pub(super) position: Position,
     pub(super) purpose: LookupPurpose,
-    /// The nodes that have referred it to closer ones.
+    /// The nodes that have referred this lookup to closer ones.
     pub(super) path: Vec<NodeRef>,
     queries: u32,
-    /// The node to query first, regardless of its position.
+    /// The node to query first, regardless of its position. It is taken by that query.
     via: Option<NodeRef>,
-    /// The node that was queried first.
+    /// The node that was queried first. `NodeId::ANY` before that.
     pub(super) first: NodeId,
     /// Nodes that have not been queried yet.
     candidates: Vec<Peer>,
     queried: Vec<NodeId>,
+    /// The node whose reply is awaited, and the deadline for that reply.
     in_flight: Option<(NodeRef, Time)>,
 }
 

@@ -1,7 +1,7 @@
 //! What an agent keeps of a registration, so that it can register again in a ring that has lost it.
 //!
 //! A registration is split into an instance and its checks, because each can be replaced and removed
-//! separately. Each is a [`Subject`], and its [`Definition`] is a request that registers it again.
+//! separately. Each is a `Subject`, and its `Definition` is a request that registers it again.
 //!
 //! An agent's state file contains these types, so they are a stored format.
 

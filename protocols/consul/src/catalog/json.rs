@@ -71,7 +71,7 @@ pub(super) struct Node<'a> {
     indexes: Option<Indexes>,
 }
 
-/// The members that an instance has in both [`LocalService`] and [`Service`].
+/// The members that an instance has in both `LocalService` and `Service`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct AgentService<'a> {

@@ -52,7 +52,7 @@ pub(crate) struct Reader<'a> {
     kept_bytes: usize,
     /// The memory that the call's account holds for results. Unlike `kept_bytes`, it survives a restart.
     reserved_bytes: usize,
-    /// The records that [`Reader::delayed_keys`] has visited.
+    /// The records that `Reader::delayed_keys` has visited.
     scanned_records: u64,
     keeps_slot: bool,
     /// The slot of the last page, if `keeps_slot` is set.

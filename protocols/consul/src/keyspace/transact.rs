@@ -83,7 +83,7 @@ impl Keyspace<'_> {
     }
 }
 
-/// The lock of [`TURNS`] for the first key that the operations write.
+/// The lock of `TURNS` for the first key that the operations write.
 fn turn_of(operations: &[Operation]) -> &'static Mutex<()> {
     let mut hasher = DefaultHasher::new();
     operations

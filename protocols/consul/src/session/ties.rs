@@ -79,7 +79,7 @@ fn require_node(registry: &Registry, node: &str) -> Result<(), Error> {
 }
 
 /// The ties for a new session, or `None` if it has no checks. Fails if a check is missing or critical. A
-/// machine without an agent has no [`HOST_CHECK`], and counts as alive.
+/// machine without an agent has no `HOST_CHECK`, and counts as alive.
 fn ties(registry: &Registry, caller: &Caller, record: &SessionRecord) -> Result<Option<Ties>, Error> {
     let has_agent = registry.host_health(&record.node).is_some();
     let checks: Vec<String> =

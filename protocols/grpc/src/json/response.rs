@@ -74,8 +74,8 @@ pub(super) fn describe(transcoder: &Transcoder, status: &Status) -> (StatusCode,
     error_line(error.diagnostic(), &error.conflicts().iter().filter_map(conflict).collect::<Vec<Json>>())
 }
 
-/// The members that the error of a call has, for the encoded error of one operation. Its own `code` is gRPC's
-/// status.
+/// The JSON members to add to the encoded error of one operation, so that it has the same ones as the error
+/// of a whole call. The operation's own `code` is gRPC's status, so kvnode's code becomes `error_code`.
 pub(super) fn members_of_call_errors(encoded: &[u8]) -> Vec<(&'static str, Json)> {
     let mut facts = v1::OperationError::decode(encoded).unwrap_or_default().metadata;
     let names = [("error_code", "code"), ("cause", "cause"), ("fix", "fix"), ("outcome", "outcome")];

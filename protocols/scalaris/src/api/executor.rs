@@ -1,5 +1,8 @@
 //! Executes Scalaris' operations against the core, with one caller's permissions.
 //!
+//! An *auto-commit* operation is a transaction of its own. An *edit* is an operation that changes a plain
+//! key. `steps` runs a list of operations as part of a longer transaction.
+//!
 //! Invariant: "not applied" and "outcome unknown" never share a result. The first is [`Outcome::Abort`] or an
 //! error whose code says so; the second is [`Outcome::Timeout`] or an error whose code says that.
 
@@ -87,7 +90,7 @@ impl<'a> Executor<'a> {
         Ok(lists::read_part(list, part))
     }
 
-    /// Authorizes auto-commit operations. They commit one by one, so that must precede the first.
+    /// Authorizes auto-commit operations. They commit one by one, so all must be authorized before the first.
     pub fn authorize_all(&self, operations: &[(String, Operation)]) -> Result<(), Diagnostic> {
         operations.iter().try_for_each(|(key, operation)| {
             self.handle.caller().authorize(match operation {
@@ -104,7 +107,7 @@ impl<'a> Executor<'a> {
         join_all(running).await.into_iter().map(|done| done.map(|(outcome, _)| outcome)).collect()
     }
 
-    /// Executes an operation whose value is kept while others run.
+    /// Executes an operation, and holds the memory for its value while the other operations run.
     async fn charged_operation(
         &self,
         key: &str,
@@ -135,15 +138,16 @@ impl<'a> Executor<'a> {
         check_length(n, self.info.batch_operations_max).map_err(ApiError::from)
     }
 
-    /// Lets the key's leader evaluate the edit. Where the store's semantics differ from Scalaris', the edit
-    /// is evaluated here instead, and its result is written unless the key has changed.
+    /// Lets the key's leader evaluate the edit, whose store change is `first`. Where the store's semantics
+    /// differ from Scalaris', the edit is evaluated here instead, and its result is written unless the key
+    /// has changed. If the key keeps changing, the edit is aborted.
     async fn edit(&self, key: &str, edit: &Edit, first: Change) -> Result<Outcome, ApiError> {
         let is_evaluated_here = self.equality.needs_stored_list(&first);
         for _ in 0..EDIT_ATTEMPTS_MAX {
             let (present, version) = if is_evaluated_here {
                 match self.get(key).await? {
                     Ok(state) => state,
-                    // Nothing has been written.
+                    // The read has timed out. Nothing has been written, so this is an abort.
                     Err(_) => break,
                 }
             } else {
@@ -237,7 +241,7 @@ pub fn check_length(n: usize, limit: usize) -> Result<(), Diagnostic> {
     ))
 }
 
-/// The core's request for a plain read or write, which needs no executor.
+/// The core's request for a read or an unconditional write, which needs no executor.
 pub fn direct_request(key: &str, operation: &Operation) -> Option<Request> {
     let key = Key::new(key.as_bytes());
     match operation {

@@ -101,8 +101,10 @@ pub fn read_part(list: &Value, part: Part) -> Outcome {
     value.map_or(Outcome::EmptyList, |value| Outcome::Part { value, length })
 }
 
-/// How many elements precede a sublist, and how many it has. A start outside the list moves to its edge if
-/// the walk leads into the list.
+/// How many elements precede a sublist, and how many it has. `start` and `walk` are those of
+/// `Part::Sublist`. A start outside the list moves to its edge if the walk leads into the list.
+///
+/// In a list of 5, the start 4 and the walk -2 select the elements 4 and 3, so the result is `(2, 2)`.
 fn span(length: usize, start: i64, walk: i64) -> (usize, usize) {
     let magnitude = |n: i64| usize::try_from(n.unsigned_abs()).unwrap_or(usize::MAX);
     if walk >= 0 {

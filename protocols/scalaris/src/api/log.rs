@@ -14,12 +14,13 @@ use store::Value;
 
 /// The format version, which is the first byte of every log.
 const FORMAT: u8 = 1;
+/// The bits in the flags of an encoded entry.
 const EXISTS: u8 = 1;
 const FAILED: u8 = 2;
 const WRITES: u8 = 4;
 const KEEPS_TTL: u8 = 8;
 const STAMPED: u8 = 16;
-/// An entry in a half-full node of the map, and the allocations of a short key and value.
+/// The memory of an entry in a half-full node of the map, with the allocations of a short key and value.
 pub const ENTRY_BYTES: usize = 192;
 
 /// What a transaction knows of a key.
@@ -35,11 +36,11 @@ pub struct Entry {
     pub write: Option<Value>,
     /// Whether that write leaves the key's TTL running.
     pub keeps_ttl: bool,
-    /// One stamp in a log is enough. It is part of an entry, because Java clients keep nothing else.
+    /// One stamp in a log is enough. It is part of an entry, because Java clients keep only the entries.
     pub stamp: Option<Box<Stamp>>,
 }
 
-/// What lets the ring recognise the repeated commit of a log.
+/// What lets the ring recognise the repeated commit of a log. The first read of a transaction creates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// A random number. It tells apart the transactions that read and write the same.
@@ -66,7 +67,8 @@ impl Log {
         self.entries.iter().filter(|(_, e)| e.is_failed).map(|(k, _)| k.clone()).collect()
     }
 
-    /// The stamp that decides its commit. That of a written key saves the commit a partition.
+    /// The stamp whose partition decides the commit. That of a written key is preferred, because its
+    /// partition takes part anyway.
     pub fn stamp(&self) -> Option<&Stamp> {
         let written = self.entries.values().filter(|entry| entry.write.is_some());
         written.chain(self.entries.values()).find_map(|entry| entry.stamp.as_deref())

@@ -32,7 +32,7 @@ pub enum Part {
 pub enum Edit {
     /// Writes a value.
     Write(Value),
-    /// Adds and removes list elements. `None` if a parameter is not a list.
+    /// The list of elements to add, and the list to remove. `None` if a parameter is not a list.
     AddDelOnList(Option<(Value, Value)>),
     /// Adds a number. `None` if the parameter is not a number.
     AddOnNumber(Option<Value>),

@@ -1,4 +1,4 @@
-//! Applies one step of a transaction to its log, as a pure function of the values read.
+//! Applies one request list of a transaction to its log, as a pure function of the values read.
 //!
 //! Concurrency control is optimistic: nothing is locked before the commit. An operation sees earlier writes
 //! of its transaction. A key that was only read is read again; if it has changed, the client gets the current
@@ -143,13 +143,14 @@ fn record_reads(log: &mut Log, reads: &mut BTreeMap<String, Read>) -> BTreeMap<S
 
 struct State<'a> {
     log: &'a mut Log,
+    /// The values that were read, with `None` for a missing key. A key whose read timed out has no entry.
     values: BTreeMap<String, Option<Value>>,
     value_bytes_max: usize,
     equality: Equality,
 }
 
 impl State<'_> {
-    /// The length of the list that an operation edits.
+    /// The size in bytes of the list that an operation edits, or 0.
     fn edited_bytes(&self, key: &str, operation: &Operation) -> usize {
         let Operation::Edit(edit @ Edit::AddDelOnList(Some((add, remove)))) = operation else { return 0 };
         let change = Change::AddDelOnList { add: add.clone(), remove: remove.clone() };
@@ -179,6 +180,7 @@ impl State<'_> {
         let (outcome, write) = apply(edit, key, present, self.value_bytes_max, self.equality);
         entry.is_failed |= outcome != Outcome::Ok;
         if write.is_some() {
+            // After a plain write in this transaction, the key has no TTL that a later edit could keep.
             entry.keeps_ttl = edit.keeps_ttl() && (entry.write.is_none() || entry.keeps_ttl);
             entry.write = write;
         }

@@ -59,6 +59,7 @@ impl Call {
         if let Some(call) = admin::parse(account, &module, &function, &arguments, limits.operations_max)? {
             return Ok(Call::Admin(call));
         }
+        // The stack trace of Erlang's `undef`: `[{Module, Function, Arguments, []}]`.
         let mut stack = Writer::default();
         stack.begin_list(1).tuple(4).atom(&module).atom(&function);
         match argument_list.as_bytes() {

@@ -35,8 +35,8 @@ use tokio::time::{Instant, timeout};
 
 /// Buffer space for one read.
 const READ_BYTES: usize = 2 << 10;
-/// A large frame holds its memory while it arrives, so it must arrive within this time: that of 64 MiB at 2
-/// Mbit/s.
+/// A large frame holds its memory while it arrives, so it must arrive within this time. That is enough for 64
+/// MiB at 2 Mbit/s.
 const LARGE_FRAME_TIME_MAX: Duration = Duration::from_mins(5);
 /// How long a closing connection's input is discarded. Closing with unread input could destroy the last
 /// responses.
@@ -57,7 +57,8 @@ struct Frames {
     buffer: BytesMut,
 }
 
-/// Serves a client until it disconnects or the node drains. `slot` is released once all responses are sent.
+/// Serves a client until it disconnects or the node drains its clients before it stops. `slot` counts the
+/// connection towards the limit, and is released once all responses are sent.
 pub(crate) async fn serve(
     stream: TcpStream,
     node: LocalNode,
@@ -90,7 +91,8 @@ impl Frames {
             self.buffer.advance(LENGTH_BYTES);
             let call = connection.outbox.begin_call().await;
             if length == 0 {
-                // Erlang ticks when it is idle, and Java only echoes ticks. Echoing suits both.
+                // An empty frame is a *tick*, which keeps the connection alive. Erlang ticks when it is idle,
+                // and Java only echoes ticks. Echoing suits both.
                 call.send(vec![0; LENGTH_BYTES]);
                 continue;
             }
@@ -133,7 +135,7 @@ impl Frames {
         let mut admitted = if length > bytes_max {
             Err(too_large("it has", length, bytes_max))
         } else {
-            // The decoder holds the value. The other copy is the one that the core sends.
+            // The value will be in memory twice: in the decoder, and in the message that the core sends.
             call.account.with_room(|| grant.resize_ahead(2 * length, length)).await.map_err(ApiError::from)
         };
         let is_kept = admitted.is_ok() && envelope.call.is_some();

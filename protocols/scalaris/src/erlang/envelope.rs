@@ -1,5 +1,6 @@
-//! The messages around a function call: Java and `erl_call` send it to the process `rex`, and `rpc:call`
-//! spawns a process for it.
+//! The messages around a function call. Java and `erl_call` send the call to the registered process `rex`,
+//! which is Erlang's RPC server. Erlang's `rpc:call` instead asks the node to spawn a process for it, and
+//! takes the result from that process's exit reason.
 //!
 //! Invariants:
 //! 1. The start of a frame is enough to answer it, so a call that is too large to read still gets an error.
@@ -13,6 +14,7 @@ use crate::erlang::value::NonFinite;
 
 /// The first byte of a frame, if the nodes do not share an atom cache.
 const PASS_THROUGH: u8 = 112;
+/// The numbers of the control messages, as the distribution protocol defines them.
 const SEND: u8 = 2;
 const REG_SEND: i32 = 6;
 const MONITOR_P_EXIT: u8 = 21;
@@ -37,11 +39,12 @@ pub(crate) struct Envelope {
 /// Builds the frame with a call's result.
 #[derive(Debug)]
 pub(crate) struct Responder {
-    /// The frame, up to where the styles differ.
+    /// The start of the response, up to where the result or the error begins.
     head: Writer,
     style: Style,
 }
 
+/// How a result is wrapped, which depends on how the call has arrived.
 #[derive(Debug)]
 enum Style {
     /// `{rex, Result}`.
@@ -79,6 +82,7 @@ impl Envelope {
     }
 }
 
+/// The two fields of an `Envelope`, without the call's offset.
 type Parsed = Option<(Option<Vec<u8>>, Option<Responder>)>;
 
 fn registered_send(process: &str, payload: &mut Reader<'_>) -> Parsed {
@@ -96,6 +100,7 @@ fn registered_send(process: &str, payload: &mut Reader<'_>) -> Parsed {
     payload.enter_tuple()?;
     match (process, &*payload.term()?.atom()?) {
         ("rex", "call" | "block_call") => Some((None, Some(Responder { head, style }))),
+        // This is `net_adm:ping`.
         ("net_kernel", "is_auth") => {
             head.atom("yes");
             Some((Some(finish(head)), None))

@@ -1,8 +1,8 @@
-//! The port mapper, which clients ask for a node's port before they connect.
+//! Erlang's port mapper, epmd, which clients ask for a node's port before they connect.
 //!
-//! The node answers epmd's requests itself. If the port is taken, it registers with whatever holds it, and
-//! takes the port over when that process ends. While it holds the port, it also registers other nodes of this
-//! machine, because `erl` cannot start otherwise.
+//! The node answers epmd's requests itself. If epmd's port is taken, the node registers with the process that
+//! holds it, and takes the port over when that process ends. While the node holds the port, it also accepts
+//! registrations of other Erlang nodes of this machine, because `erl` cannot start otherwise.
 
 use crate::erlang::handshake::{read_message, sized};
 use crate::erlang::term::Reader;
@@ -38,6 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Registration(Vec<u8>);
 
 impl Registration {
+    /// `alive` is Erlang's word for the part of a node's name before `@`.
     pub(crate) fn new(alive: &str, port: u16) -> Registration {
         Registration([&port.to_be_bytes()[..], &NODE_KIND, &sized(alive.as_bytes()), &sized(&[])].concat())
     }
@@ -62,6 +63,7 @@ enum Role {
 /// Keeps the node findable at one address.
 pub(crate) struct PortMapper {
     addr: SocketAddr,
+    /// This node's own registration.
     own: Registration,
     role: Option<Role>,
 }
@@ -162,6 +164,7 @@ async fn answer(mut stream: TcpStream, registry: &Registry) -> io::Result<()> {
     timeout(REQUEST_TIMEOUT, stream.write_all(&response)).await?
 }
 
+/// Registers another node until it closes its connection.
 async fn hold_registration(mut stream: TcpStream, node: Registration, registry: &Registry) -> io::Result<()> {
     let Some((name, _)) = node.entry() else { return Ok(()) };
     let is_new = {

@@ -12,8 +12,8 @@ use subtle::ConstantTimeEq;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Extended references, pids and ports, funs, bit strings, new floats, UTF-8 atoms, maps, big creation and
-/// handshake version 6.
+/// The flags that OTP 25 requires: extended references, pids and ports, funs, bit strings, new floats, UTF-8
+/// atoms, maps, big creation and handshake version 6.
 const MANDATORY_25: u64 = 0x0107_0f94;
 const UNLINK_ID: u64 = 1 << 25;
 const MANDATORY_25_DIGEST: u64 = 1 << 26;
@@ -23,9 +23,9 @@ const V4_NC: u64 = 1 << 34;
 /// Without the flags for publishing, monitors, atom caches and fragments, the node is hidden and gets only
 /// simple frames.
 const FLAGS: u64 = MANDATORY_25 | UNLINK_ID | MANDATORY_25_DIGEST | SPAWN | V4_NC;
-/// A name is an atom, and so is this node's name with the client's host.
+/// The limit of an atom. It holds for the client's name, and for this node's name with the client's host.
 const NAME_BYTES_MAX: usize = 255;
-/// A message is a name and a few numbers.
+/// A message of the handshake is only a name and a few numbers.
 const MESSAGE_BYTES_MAX: u16 = 1024;
 
 /// This node as one client knows it.
@@ -72,7 +72,7 @@ impl NameMessage<'_> {
         Some(NameMessage { is_version_5: tag == b'n', flags, name })
     }
 
-    /// The status and the challenge, each with its length.
+    /// The two messages that answer it, the status and the challenge, each preceded by its length.
     fn answer(&self, node: &LocalNode, challenge: u32) -> Vec<u8> {
         let mut status = b"sok".to_vec();
         if self.flags & NAME_ME != 0 {
@@ -91,7 +91,8 @@ impl NameMessage<'_> {
     }
 }
 
-/// Authenticates a client. Names may repeat: every JVM numbers its connections from 0.
+/// Authenticates a client. Several clients may have one name, because every JVM numbers its connections from
+/// 0.
 pub(crate) async fn accept(
     stream: &mut TcpStream,
     names: &NodeNames,
@@ -112,7 +113,7 @@ pub(crate) async fn accept(
     stream.write_all(&hello.answer(&node, challenge)).await?;
     let Ok(reply) = read_message(stream).await else {
         names.rejected(&client, &node.name);
-        // A rejected guess is routine, and the retry gets the full name.
+        // If the offered name was only a guess, this is routine, and the client's retry gets the full name.
         let kind = if *node.name == *names.full() {
             io::ErrorKind::PermissionDenied
         } else {

@@ -1,9 +1,10 @@
 //! The node's name.
 //!
 //! A client gives up unless the name in the server's challenge is the one that it dialled, but it never sends
-//! that name. With a configured host there is one name. Without one, the name has the advertised address,
-//! which a client on this machine may not use: the Java client replaces `localhost` by its own host name, and
-//! `erl -sname` cannot dial an address. Such a client is offered the name with its own host.
+//! that name, so the node has to guess. With a configured host there is only one name. Without one, the *full
+//! name* has the advertised address, as in `node@10.0.0.5`. A client on this machine may not use that: the
+//! Java client replaces `localhost` by its own host name, and `erl -sname` cannot dial an address. Such a
+//! client is offered the name with its own host, as in `node@myhost`.
 
 use core::time::Duration;
 use parking_lot::Mutex;
@@ -34,7 +35,9 @@ pub(crate) struct Dialler<'a> {
     pub(crate) name: &'a str,
     /// Whether it is an Erlang runtime, as opposed to a library like JInterface.
     pub(crate) is_runtime: bool,
+    /// The client's address.
     pub(crate) from: IpAddr,
+    /// The address of this node that the client has connected to.
     pub(crate) to: IpAddr,
 }
 

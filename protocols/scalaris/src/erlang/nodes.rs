@@ -1,8 +1,8 @@
 //! Lists and stops the nodes of this process.
 //!
-//! The first node serves the clients, and cannot stop alone. Scalaris has no such node, so its clients may
-//! name any. When they name the first, an added node stops instead, and the first takes over that node's
-//! name.
+//! The first node, which is the process's main node, serves the clients and cannot stop alone. Scalaris has
+//! no such node, so its clients may name any node to stop. When they name the first, a virtual node stops
+//! instead, and the first takes over that node's name.
 
 use crate::api::process::{node_status, virtual_nodes};
 use crate::call::NodeSelector;

@@ -139,8 +139,8 @@ impl Server {
     }
 }
 
-/// A node that requires a login has a secret cookie, which is a credential. A client needs epmd in order to
-/// present it.
+/// The addresses from which the distribution port and epmd accept connections. A node that requires a login
+/// has a secret cookie, which is a credential, so it accepts any address.
 fn sources(api: &Api) -> Sources {
     let access = &api.info().access;
     if access.has_users() { Sources::Any } else { access.sources().clone() }
@@ -157,7 +157,8 @@ impl ServerState {
         let sources = sources(&self.api);
         loop {
             let (stream, _) = listener::accept_from(&listener, &sources).await;
-            // The client has not sent a call yet, so it has nothing to resend.
+            // A connection over the limit is closed. Its client has not sent a call yet, so it has nothing to
+            // resend.
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
                 let fix = "raise --connections-max (KVNODE_CONNECTIONS_MAX) or the limit on open files";
                 warn!(fix, "closed an Erlang client's connection: connection limit reached");

@@ -22,9 +22,12 @@ pub(crate) struct ServerState {
     pub(crate) nodes: ProcessNodes,
     pub(crate) frame_bytes_max: usize,
     pub(crate) cookie: Cookie,
+    /// Distinguishes this process from earlier ones with the same Erlang name.
     pub(crate) creation: u32,
+    /// The user whose permissions clients have, if authentication is on.
     pub(crate) user: Option<String>,
     pub(crate) latencies: Latencies,
+    /// One permit for each connection that may still open.
     pub(crate) slots: Arc<Semaphore>,
 }
 

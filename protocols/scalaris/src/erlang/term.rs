@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
         self.0.split_off_first().copied()
     }
 
-    /// Skips a term up to its first nested term, and returns how many it has.
+    /// Skips a term up to its first nested term, and returns how many nested terms follow.
     fn skip_head(&mut self) -> Option<usize> {
         let tail_bytes = match self.tag()? {
             SMALL_TUPLE => return self.number(1),
@@ -340,6 +340,7 @@ impl<'a> Iterator for Terms<'a> {
         if self.is_compact {
             return Some(Term(&SMALL_INTEGERS[usize::from(*self.rest.split_off_first()?)]));
         }
+        // The bytes are validated and end with the last element, so that one needs no scan.
         if self.count == 0 {
             return Some(Term(self.rest));
         }

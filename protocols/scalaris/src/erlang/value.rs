@@ -13,7 +13,8 @@ pub use decode::Decoder;
 pub(crate) use encode::is_atom_or_number;
 pub use encode::{NonFinite, encoded_bytes_max, write_value};
 
-/// The only member of an object that wraps a term without an equivalent. It holds the term's external form.
+/// The only member of a *wrapper*: an object that stands for a term without an equivalent value, such as a
+/// tuple. The member holds the term's external form.
 pub const WRAPPER_MEMBER: &str = "erlang_term";
 
 /// Where a term stands. Scalaris' clients represent JSON objects by a convention of their own.

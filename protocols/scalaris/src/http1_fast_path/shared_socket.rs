@@ -1,7 +1,7 @@
 //! A connection's socket, shared by its task and the reply callback of its call in flight.
 //!
 //! The callback writes a small reply directly, from thread-local buffers that all connections share. The task
-//! is not woken for that, because it is already waiting for the next request.
+//! is not woken for that, because it is *parked*: it is already waiting for the next request.
 //!
 //! Invariants:
 //! 1. The callback writes a reply only while the task is parked. Otherwise it wakes the task to do so.
@@ -32,6 +32,7 @@ pub(super) enum RemainingWork {
     Nothing,
     /// Write the rest of the response.
     Bytes(Vec<u8>),
+    /// Build the response and write it.
     All(Box<(Arc<Server>, CompletedCall)>),
 }
 

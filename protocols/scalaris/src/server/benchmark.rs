@@ -105,6 +105,7 @@ impl Server {
         let number = |d: f64| Json::Number(format!("{:.3}", if d.is_finite() { d } else { 0.0 }).into());
         let count = f64::from(u32::try_from(m.times_ms.len()).unwrap_or(u32::MAX));
         let (min, max) = m.times_ms.iter().fold((f64::MAX, 0.0f64), |(a, b), t| (a.min(*t), b.max(*t)));
+        // Without a measurement, this makes the minimum 0.
         let min = min.min(max);
         let mean = m.times_ms.iter().sum::<f64>() / count.max(1.0);
         let variance = m.times_ms.iter().map(|t| (t - mean) * (t - mean)).sum::<f64>() / count.max(1.0);

@@ -64,7 +64,7 @@ impl Server {
     }
 }
 
-/// Means and standard deviations in milliseconds, keyed by the start of their slot.
+/// Means and standard deviations in milliseconds, keyed by the start of their bucket in Unix time.
 fn latencies_json(slots: &[LatencySummary]) -> Json {
     let by_slot = |of: fn(&LatencySummary) -> f64| {
         let member =

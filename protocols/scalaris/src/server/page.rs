@@ -1,4 +1,5 @@
-//! The HTTP layer of a page: accepted methods, body limits and response headers.
+//! The HTTP layer of a *page*, which is a JSON-RPC endpoint: accepted methods, body limits and response
+//! headers.
 
 use super::Server;
 use crate::body::ContentKind;
@@ -47,8 +48,8 @@ impl Server {
     /// Returns the JSON response to a body that was posted to `page`. The caller enforces the size limit.
     pub(crate) async fn answer_body(&self, page: Page, kind: ContentKind, body: Bytes) -> String {
         let account = self.api.account();
-        // The parser cannot wait for the memory of its two copies. If there is no room, it reports that
-        // itself.
+        // The parser needs two copies of the body, and cannot wait for their memory. So this waits for room,
+        // and ignores a failure, which the parser then reports itself.
         _ = account.with_room(|| account.reserve(Class::Requests, 2 * body.len())).await;
         let calls =
             envelope::calls_within(page, kind, body, &|bytes| Ok(account.hold(Class::Requests, bytes)?));
@@ -114,7 +115,7 @@ fn is_quick(item: &Item) -> bool {
     }
 }
 
-/// The response to an unauthenticated or unauthorized caller.
+/// A response with this HTTP status, whose body is a JSON-RPC error without an ID.
 fn refusal(code: StatusCode, error: Error) -> Response<String> {
     let answer = envelope::answer(Json::Null, Err(error));
     respond(code, envelope::body_of(Some(answer)))

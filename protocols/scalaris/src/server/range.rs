@@ -81,6 +81,7 @@ impl Server {
         let waiting = Vec::from_iter(others.iter().map(|other| ask(other.client_addr)));
         let reply = self.api.handle().request(Request::Ring).await.map_err(closed)?;
         let Reply::Ring(partitions) = reply else { return Err(explain("", &reply).into()) };
+        // A member that is not alive holds replicas that no process will report.
         found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
         for response in waiting {
             let Ok(Ok(Some(response))) = response.await else {

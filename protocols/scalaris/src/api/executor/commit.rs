@@ -50,9 +50,9 @@ fn commit_request(log: &Log) -> TxRequest {
 }
 
 impl Executor<'_> {
-    /// Commits a log. Without a ticket, a single-key transaction becomes a plain write, conditional on the
-    /// version read. If the caller `will_retry` after a conflict, the abort may name only some of the changed
-    /// keys.
+    /// Commits a log. Without a `Ticket`, a single-key transaction becomes a plain write, conditional on
+    /// the version read. If the caller `will_retry` after a conflict, the abort may name only some of the
+    /// changed keys.
     pub(super) async fn commit(
         &self,
         mut log: Log,
@@ -89,20 +89,22 @@ impl Executor<'_> {
         let writes_logged_keys =
             !written.is_empty() && written.iter().all(|(key, _)| ticket.logged_keys.contains(*key));
         if matches!(reply, Reply::Failed(Failure::CommitUnknown)) && !is_failed && writes_logged_keys {
-            // A slow transaction has outlived its point. The versions in its log can still prove that it is
-            // new.
+            // A slow transaction has outlived its point. The versions in its log can still prove that no
+            // earlier sending was applied, so it is sent again as a declared repetition.
             let mut request = commit_request(log);
             request.log.trailer.ring = Some(ticket.point.ring);
             let op = Some(CommitId { seq: 1, ..ticket.id });
             reply = self.transact(TxRequest { op, is_retry: true, ..request }).await?;
         }
-        // These speak only for this sending.
+        // These failures say nothing about the other sendings, so the outcome is unknown.
         if let Reply::Failed(
             Failure::CommitUnknown | Failure::Unavailable { .. } | Failure::Busy | Failure::Stalled,
         ) = reply
         {
             return Ok(Outcome::Timeout.into());
         }
+        // A commit that reports no written key was applied by an earlier sending. That sending may have had
+        // other results, if this one has failed or has read keys again.
         let wrote_nothing =
             matches!(&reply, Reply::Transacted(done) if done.outcome == TxOutcome::Committed(Vec::new()));
         let has_new_keys = log.entries.len() > ticket.logged_keys.len();
@@ -144,7 +146,8 @@ impl Executor<'_> {
         Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys).into() } else { outcome.into() })
     }
 
-    /// The core stops at the first changed keys that it finds, but an abort of Scalaris names all of them.
+    /// Adds to `found` the keys of `seen` that have changed. The core stops at the first changed keys that it
+    /// finds, but an abort of Scalaris names all of them. After a failed read, the list stays incomplete.
     async fn all_changed(&self, found: Vec<Key>, mut seen: Vec<(Key, ObservedState)>) -> BTreeSet<Key> {
         let mut changed = BTreeSet::from_iter(found);
         seen.retain(|(key, _)| !changed.contains(key));

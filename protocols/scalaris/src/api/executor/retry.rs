@@ -1,7 +1,8 @@
 //! Retries a request list that is a whole transaction, after it has met a conflict.
 //!
-//! The core runs such a list under locks, so it commits beside any load. Where Scalaris' semantics differ
-//! from the store's, the list is evaluated here and committed optimistically again.
+//! The first run is optimistic. For a retry, the core runs the list under key locks, so that it commits
+//! however contended its keys are. Where Scalaris' semantics differ from the store's, the list is evaluated
+//! here and committed optimistically again.
 
 use super::Executor;
 use crate::api::log::Log;
@@ -22,7 +23,7 @@ const PAUSE_US_MAX: u64 = 100_000;
 
 /// The time that a request list has left for retries.
 pub(super) struct Retries {
-    /// `None` if the client has seen earlier reads of the transaction.
+    /// `None` allows no retry, because the client has seen earlier reads of the transaction.
     deadline: Option<Instant>,
     pause_us_max: u64,
 }
@@ -82,7 +83,8 @@ impl Executor<'_> {
         Ok(matches!(done.outcome, TxOutcome::Committed(_)).then(|| outcomes.collect()))
     }
 
-    /// The core's step for an operation, if it has Scalaris' result whenever the store accepts it.
+    /// The core's step for an operation. `None` if the store could accept it with another result than
+    /// Scalaris.
     fn step(&self, request: &Request) -> Option<Step> {
         let Request::Operation(key, operation) = request else { return None };
         let change = match operation {

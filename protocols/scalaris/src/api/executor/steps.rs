@@ -1,5 +1,5 @@
-//! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if
-//! asked.
+//! Executes a *step* of a transaction, which is here one request list of a client: reads the keys that it
+//! needs, applies it to the log, and commits if asked.
 
 use super::commit::CommitResult;
 use super::retry::{Retries, without_result};
@@ -59,8 +59,8 @@ impl Executor<'_> {
                 return Ok(results);
             }
             if let Some(outcomes) = self.commit_under_locks(requests).await? {
-                // An error would now deny a commit, so a value that cannot be sent becomes a read that timed
-                // out.
+                // The list has committed, and an error would say that it has not. So a value that cannot be
+                // sent becomes a read that timed out.
                 let without_value =
                     |o: &Outcome| render(if o.value_bytes() > 0 { &Outcome::Timeout } else { o });
                 return render_all(&outcomes, &render)
@@ -72,6 +72,8 @@ impl Executor<'_> {
 
     async fn apply(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
         let mut keys = transaction::keys_to_read(log, requests);
+        // A log that returns to the client needs a stamp, by which its later commit is recognized if it is
+        // sent twice. The read of any one key provides it.
         let wants_stamp = !transaction::commits(requests);
         let stamped_key = if wants_stamp && log.stamp().is_none() { keys.pop_first() } else { None };
         let (reads, stamp) = self.reads(keys, stamped_key.as_deref(), requests).await?;
@@ -134,12 +136,13 @@ impl Executor<'_> {
                 Err(_) => add(key, Read::Timeout)?,
             }
         }
+        // The log needs to know since when a key is absent, so missing keys are read again.
         reads.extend(self.read_transactionally(absent).await?.0);
         Ok((reads, stamp))
     }
 
-    /// Unlike a plain read, this returns a stamp, and the index up to which a missing key is known to be
-    /// absent.
+    /// Reads keys in a transaction of the core. Unlike a plain read, this returns a stamp, and the index up
+    /// to which a missing key is known to be absent.
     async fn read_transactionally(
         &self,
         keys: Vec<String>,

@@ -16,7 +16,8 @@ use store::{CommitId, CommitSessionId};
 pub(super) struct Ticket {
     pub(super) id: CommitId,
     pub(super) point: CommitPoint,
-    /// The keys of the log as it was sent. Each sending reads any other key again.
+    /// The keys of the log as the client has sent it. Their versions are the same for all sendings, whereas
+    /// each sending reads any other key again.
     pub(super) logged_keys: BTreeSet<String>,
 }
 
@@ -37,7 +38,8 @@ impl Ticket {
     }
 }
 
-/// A client can continue one log in several ways, which are different commits. So the stamp alone is no id.
+/// A hash of the log and the requests. The stamp alone is no id, because a client can continue one log in
+/// several ways, which are different commits.
 fn commit_id(log: &Log, requests: &[Request]) -> CommitId {
     let mut hash = md5::Context::new();
     let mut add = |bytes: &[u8]| {

@@ -93,7 +93,8 @@ fn is_stop(words: Term<'_>) -> bool {
     text(word, "a command").is_ok_and(|word| word == "stop")
 }
 
-/// Names are strings. An atom is the form in which Scalaris names its nodes, so it is merely not found.
+/// A node's name is a string. An atom is accepted too, because Scalaris names its nodes by atoms: such a name
+/// is then not found, instead of malformed.
 fn node_name(name: Term<'_>) -> Result<String, ApiError> {
     name.atom().map_or_else(|| text(name, "a node name"), |atom| Ok(atom.into_owned()))
 }

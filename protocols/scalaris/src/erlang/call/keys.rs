@@ -12,7 +12,7 @@ use num_bigint::Sign;
 use proto::error::ApiError;
 use store::Value;
 
-/// How values travel.
+/// How values are encoded in a call and in its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     /// As themselves: `api_tx`.

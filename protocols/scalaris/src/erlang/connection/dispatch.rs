@@ -1,7 +1,8 @@
 //! Chooses where a call runs.
 //!
-//! A plain read or write is one request to the core, and is answered from the core's callback. Any other call
-//! is a future, which starts on the connection's thread and moves away if it is expensive.
+//! A read or an unconditional write of one key is one request to the core, and is answered from the core's
+//! callback. Any other call is a future, which starts on the connection's thread and moves away if it is
+//! expensive.
 
 use super::Connection;
 use super::outbox::PendingCall;
@@ -52,7 +53,8 @@ impl Connection {
         // Refresh the clock, so that parsing time counts against the iteration's budget.
         self.core.now();
         if !matches!(call, Ok(Call::Keys(_))) {
-            // It may take long, or its values may only be too large to decompress here.
+            // An administrative call may take long. A call that has failed to parse may only have exceeded
+            // this thread's limit on decompression.
             return self.parse_elsewhere(pending, responder, frame[offset..].to_vec(), 0);
         }
         let (server, name, bytes) = (Arc::clone(&self.server), Arc::clone(&self.node.name), frame.len());
@@ -82,6 +84,7 @@ impl Connection {
             this.server.record_latency(now.since(began));
             let outcome = direct_outcome(&call.key, call.is_read, reply);
             let bytes = outcome.as_ref().map_or(0, Outcome::value_bytes);
+            // A large value is encoded on another thread, and holds its memory while it waits for that.
             let outcome = match (bytes > INLINE_PARSE_BYTES_MAX)
                 .then(|| pending.account.reserve(Class::Responses, bytes))
             {
@@ -127,6 +130,8 @@ impl Connection {
     }
 }
 
+/// Sends the frame that an envelope asks for at once. Returns its call's responder and offset, if it has a
+/// call.
 fn acknowledge(pending: &PendingCall, envelope: Envelope) -> Option<(Responder, usize)> {
     envelope.acknowledgement.into_iter().for_each(|frame| pending.send(frame));
     envelope.call

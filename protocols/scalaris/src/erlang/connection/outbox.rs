@@ -51,7 +51,7 @@ impl Outbox {
     fn send(self: &Rc<Self>, mut frame: Bytes) {
         let mut unsent = self.unsent.borrow_mut();
         if unsent.is_empty() {
-            // An error recurs in `flush`.
+            // A failed write counts as empty here. `flush` then meets the same error, and handles it.
             frame.advance(self.socket.try_write(&frame).unwrap_or(0));
             if frame.is_empty() {
                 return;

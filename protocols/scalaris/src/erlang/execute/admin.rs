@@ -75,7 +75,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Appends two elements of a list.
+    /// Appends the two versions, as elements of a list that the caller has begun.
     fn write_versions(&self, out: &mut Writer) {
         out.tagged("scalaris_version")
             .string(&version(self.api.info()))
@@ -120,7 +120,7 @@ impl Execution<'_> {
         out.tagged(if listing.is_complete { "ok" } else { "timeout" });
         out.list(listing.entries.len(), &listing.entries, |out, entry| {
             format.write_value(out.tuple(5).integer(entry.position), &entry.value);
-            // A scan does not report locks.
+            // The fields for the write lock and the read locks stay empty, because a scan reports no locks.
             out.atom("false").integer(0).integer(entry.version);
         });
         Ok(())

@@ -106,7 +106,8 @@ impl Execution<'_> {
     }
 }
 
-/// Java keeps the newest entry of each key, and finds the key in the second field.
+/// Appends a log as a list of `{0, Key, Entry}`. Java merges logs itself: it keeps the newest entry of each
+/// key, and finds the key in the second field.
 fn write_log(account: &Account, out: &mut Writer, log: &Log) -> Result<(), ApiError> {
     let written_bytes =
         log.entries.values().flat_map(|entry| &entry.write).map(|value| value.as_bytes().len());

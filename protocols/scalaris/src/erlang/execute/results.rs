@@ -26,8 +26,8 @@ pub(super) fn reserve_outcome(account: &Account, outcome: Outcome) -> Result<Out
 }
 
 impl ResultFormat {
-    /// Appends the result of a call that is one auto-commit operation. An error that the result cannot hold
-    /// is returned.
+    /// Returns what appends the result of a call that is one auto-commit operation. Only a list of results
+    /// can hold an error, so with `Shape::One` an error fails the whole call.
     pub(crate) fn single(
         self,
         account: &Account,

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use store::value::ValueError;
 use store::{Data, Value};
 
-/// A part of a list or object exists this often at once: in a growing buffer, its replacement, and the
-/// finished value.
+/// A part of a list or object is in memory this many times at once: in a growing buffer, its replacement, and
+/// the finished value.
 const NESTED_COPIES: usize = 4;
 /// The encoded size of a short value in a list, including its tag and length.
 const SCALAR_BYTES: usize = 4;
@@ -29,6 +29,7 @@ pub struct Decoder {
     account: Account,
     inflated_bytes_max: usize,
     inflated_bytes: usize,
+    /// What `Decoder::reserve` has counted since it last asked the account.
     unreserved_bytes: usize,
 }
 
