@@ -19,8 +19,8 @@ use std::io::Read;
 pub const INTERVALS_PER_RENEWAL: u32 = 6;
 const FILE_BYTES_MAX: u64 = 4 << 10;
 const HOUR_MS: u64 = 3_600_000;
-/// For so many hours, a writer stays with a file that it could not write. A write-once bucket thus gets one a
-/// day.
+/// For so many hours, a writer keeps trying the file that it could not write, and begins no other. A
+/// write-once bucket, which can delete none of them, thus gets one file a day.
 const REFUSED_HOURS_MAX: u64 = 24;
 
 /// The content of that file.
@@ -53,6 +53,8 @@ impl SignOfLife {
         // While the ring runs and the clocks agree, this takes one request.
         let of_this_hour = SignOfLife::read_file(storage, &hourly_name(ring, platform::unix_ms() / HOUR_MS));
         of_this_hour.or_else(|| {
+            // The names are in order, so this takes the latest hour's file, and the single one only if there
+            // is no other.
             let (names, single) = (storage.list(&prefix(ring)).ok()?.into_keys(), single_name(ring));
             let newest = names.filter(|name| name.ends_with(".json")).max_by_key(|name| *name != single)?;
             SignOfLife::read_file(storage, &newest)
@@ -83,8 +85,9 @@ impl SignOfLife {
 /// Writes each sign into the file of its hour, and deletes the ring's earlier files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HourlyWriter {
-    /// The hour whose file was written last, and the one whose write has failed since.
+    /// The hour whose file was written last.
     written: Option<u64>,
+    /// The hour whose file could not be written at the last attempt.
     refused: Option<u64>,
 }
 

@@ -71,6 +71,7 @@ pub trait Storage {
 
     /// Makes a finished upload count.
     fn publish(&self, name: &str) -> Result<(), Diagnostic> {
+        // A write-once bucket refuses this. The receipt alone is enough.
         _ = self.delete(&partial(name));
         self.confirm(name)
     }

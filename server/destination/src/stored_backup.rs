@@ -11,8 +11,8 @@ pub struct StoredBackup {
     pub ring: RingId,
     /// The Unix time of its instant.
     pub time_s: u64,
-    /// The earliest Unix time that is known not to be before its instant. The name of a full backup has only
-    /// whole seconds.
+    /// An upper bound on the Unix time of its instant. The name of a full backup has only whole seconds, so
+    /// this is then the end of that second.
     pub latest_time_ms: u64,
     /// The size of its file.
     pub bytes: u64,

@@ -14,10 +14,12 @@ use crate::transfer::Transfer;
 use crate::{deltas, retention};
 use errors::Diagnostic;
 
-/// One file that cannot be deleted must not keep the others, but a write-once bucket may hold thousands.
+/// Deleting goes on after a failure, so that one file cannot keep the others. It stops after so many, because
+/// a write-once bucket may refuse thousands.
 const FAILURES_MAX: usize = 16;
 
-/// Goes on after a few failures, and returns the first that is not due to a lock, which ends by itself.
+/// Runs `step` for each item, up to `FAILURES_MAX` failures. Returns the first failure that is not due to a
+/// write-once bucket's lock, which ends by itself.
 pub(crate) fn try_each<T>(
     items: impl Iterator<Item = T>,
     step: impl FnMut(T) -> Result<(), Diagnostic>,
@@ -26,7 +28,8 @@ pub(crate) fn try_each<T>(
     failures.into_iter().find(|failure| !is_locked(failure)).map_or(Ok(()), Err)
 }
 
-/// Applies the retention to the backups up to `newest`, which may be the base of a chain.
+/// Applies the retention to the backups up to `newest`. `is_base` says that this one begins a chain. Deltas
+/// go first, then surplus full backups, and last the empty files that nothing needs any more.
 pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool) -> Result<(), Diagnostic> {
     let storage = transfer.storage;
     let listing = Listing::read(storage, Some(newest.ring))?;
@@ -38,11 +41,12 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
     let kept = || {
         all.iter().filter(|(name, _)| surplus.binary_search(name).is_err()).map(|(name, _)| name.to_string())
     };
-    // A backup of 0.6 has no receipt, and a replica of the bucket would not list it.
+    // A backup of 0.6 gets the receipt that it lacks. A replica of the bucket, which may keep its deleted
+    // `NAME.partial`, would not list it otherwise.
     let confirmed =
         try_each(kept().filter(|name| !listing.contains(&receipt(name))), |name| storage.confirm(&name));
-    // Nearly all recent bases have deltas, and there can be thousands. Asking would take a listing for each,
-    // at every base.
+    // The bases within the retention's window are skipped. Nearly all have deltas and must stay (invariant
+    // 2), and finding that out would take a listing for each of thousands.
     let spared_from =
         oldest_delta.filter(|_| is_base).map_or(u64::MAX, |oldest| oldest.sequence.max(window_start));
     let deleted = try_each(surplus.iter().filter(|name| name.sequence < spared_from), |name| {
@@ -50,12 +54,13 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
         let chain = name.sequence..name.sequence.saturating_add(1);
         match deltas::first(storage, name.ring, chain)? {
             None => delete_if_own(transfer, &listing, *name),
-            // The search for the oldest delta has ended early, so no chain is ever thinned out.
+            // The search for the oldest delta has missed this one, so the server's listings end early, and no
+            // chain would ever be deleted.
             Some(delta) if oldest_delta.is_none() => Err(unlisted(&storage.location(), &delta.to_string())),
             Some(_) => Ok(()),
         }
     });
-    // These are empty, so a bucket that keeps them has no fault.
+    // These files are empty, so it is no error if the bucket keeps them.
     let stale = kept().map(|name| partial(&name)).filter(|marker| listing.contains(marker));
     let orphans =
         listing.orphaned_receipts().filter(|name| *name < newest).map(|name| receipt(&name.to_string()));
@@ -66,6 +71,7 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
     thinned.and(deleted).and(confirmed)
 }
 
+/// Whether a backup can be decrypted, and holds the ring of its name.
 fn is_own(transfer: Transfer<'_>, backup: BackupName) -> Result<bool, Diagnostic> {
     let header = transfer.header(&backup.to_string())?;
     Ok(header.is_ok_and(|header| header.is_some_and(|header| header.ring == backup.ring.0)))

@@ -45,7 +45,7 @@ pub(crate) struct Published {
     pub(crate) summary: Summary,
 }
 
-/// Why an upload is still unfinished.
+/// Why `settle` has left an upload unfinished.
 pub(crate) enum Unsettled {
     Unreadable(Diagnostic),
     /// It was not possible to publish or remove it.
@@ -72,7 +72,7 @@ impl Transfer<'_> {
         uploaded
     }
 
-    /// Stores, verifies and publishes a delta. One that is left without a receipt goes with its chain.
+    /// Stores, verifies and publishes a delta. One that is left without a receipt is deleted with its chain.
     pub(crate) fn store_delta(
         self,
         name: &str,
@@ -137,8 +137,8 @@ impl Transfer<'_> {
     /// Publishes an upload that verifies, and removes one that is damaged or incomplete. Any other is left as
     /// it is.
     ///
-    /// Unless an upload `is_obsolete`, its marker stays while its writer could still complete it. That file
-    /// would count as verified.
+    /// If the file does not exist, `NAME.partial` is removed only if the upload `is_obsolete`. Otherwise its
+    /// writer may still complete the file, which without that entry would count as verified.
     pub(crate) fn settle(self, name: &str, is_obsolete: bool) -> Result<(), Unsettled> {
         let (storage, file) = (self.storage, &self.storage.upload_file(name));
         if !storage.list(file).map_err(Unsettled::Unreadable)?.contains_key(file) {

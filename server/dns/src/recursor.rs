@@ -1,4 +1,5 @@
-//! Asks recursive resolvers about the names outside the zone. It keeps no answers.
+//! Asks the *recursors*, which are the resolvers of `--dns-recursor`, about the names outside the zone. It
+//! keeps no answers.
 //!
 //! Invariant: equal questions share one lookup, and one that has failed is not repeated for a while (RFC
 //! 9520). So a question that a recursor sends back to this server goes no further.
@@ -29,7 +30,7 @@ const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(800);
 /// How long a failure is remembered. It outlasts the lookup of another kvnode in a loop.
 const FAILURE_TTL: Duration = Duration::from_secs(5);
 const FAILURES_MAX: usize = 1024;
-/// Further attempts wait.
+/// The most requests to recursors at a time. Further ones wait.
 const SOCKETS_MAX: usize = 256;
 
 /// What a response depends on. Names are compared without their case.
@@ -46,7 +47,7 @@ type Lookup = OnceCell<Option<Vec<u8>>>;
 
 pub(crate) struct Recursors {
     settings: Recursion,
-    /// The position of the one that has answered last.
+    /// The position of the recursor that has answered last, which is asked first.
     preferred: AtomicUsize,
     lookups: Mutex<HashMap<Question, Weak<Lookup>>>,
     /// Keeps the failed lookups alive, with the time of their failure.
@@ -90,12 +91,15 @@ impl Recursors {
         // Boxed, so that the queries about the zone do not carry its size.
         let run = run.boxed();
         let response = lookup.get_or_init(|| run).await;
+        // After a failure, the empty bytes decode as SERVFAIL.
         let answer = Answer::decode(response.as_deref().unwrap_or_default());
-        // RFC 6840, section 5.8.
+        // Only a client that has set the DO or the AD bit is told that the answer is authentic (RFC 6840,
+        // section 5.8).
         let is_authentic = answer.is_authentic && (question.dnssec_ok || query.header.authentic_data);
         Answer { is_authoritative: false, is_authentic, ..answer }
     }
 
+    /// The lookup that runs or has lately failed for this question, or else a new one.
     fn join(&self, question: &Question) -> Arc<Lookup> {
         let (mut lookups, mut failures) = (self.lookups.lock(), self.failures.lock());
         while failures.len() > FAILURES_MAX

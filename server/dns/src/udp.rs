@@ -73,7 +73,7 @@ pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Res
             }
         };
         let local_ip = meta.dst_ip.unwrap_or(socket.bound_ip);
-        // An answer would go to whatever source the datagram claims.
+        // Not even a refusal is sent, because it would go to whatever source the datagram claims.
         if !sources.admits(meta.addr.ip(), local_ip) {
             warn!(client = %meta.addr, fix = TRUST_FIX, "ignored a DNS query from a public address");
             continue;
@@ -89,7 +89,8 @@ pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Res
                 socket.reply(&meta, response).await;
                 continue;
             }
-            // Further queries are dropped, and their clients retry.
+            // The query has to wait, and needs a slot for that. Without one it is dropped, and its client
+            // retries.
             let Some(slot) = account.try_enter(Work::Lookup, false) else { continue };
             let socket = Arc::clone(&socket);
             task::spawn(async move {

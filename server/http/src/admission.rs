@@ -3,7 +3,9 @@
 //! A connection over the limit stays open briefly: its calls are rejected with an explanation, while probes
 //! and pages are still served. Beyond a few such connections, new ones are closed immediately.
 //!
-//! When all slots are taken, the connection that has been idle longest is evicted for a new one.
+//! A served connection has a *slot*. When all slots are taken, the connection that has gone longest without a
+//! call is evicted for a new one. Connections that have not sent anything yet are limited separately, by
+//! `idle_connections`.
 
 use crate::protocol::OverConnectionLimit;
 use core::time::Duration;
@@ -72,7 +74,7 @@ pub(super) struct ConnectionAdmission {
 /// The connections that are served.
 #[derive(Default)]
 struct ServedConnections {
-    /// Those that have ended stay until the list is full.
+    /// The connections that have ended are removed only when the vector would have to grow.
     all: Vec<ServedConnection>,
     scanned_at: Option<Instant>,
 }
@@ -84,7 +86,9 @@ struct ServedConnection {
 }
 
 impl ServedConnections {
-    /// Closes the connection that has been idle longest; false if there is none.
+    /// Closes the connection that has been idle longest. Returns false if there is none, or if the last scan
+    /// was too recent. Calls are noticed only here, so a connection is idle from the last scan that found it
+    /// used.
     fn evict_idle(&mut self) -> bool {
         let now = Instant::now();
         if self.scanned_at.is_some_and(|l| now.duration_since(l) < EVICTION_SCAN_INTERVAL) {

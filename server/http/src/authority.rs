@@ -31,6 +31,7 @@ pub(super) struct AuthorityFilter {
     partial: BytesMut,
     /// Bytes that follow and need no inspection.
     skip_bytes: usize,
+    /// Whether an authority was replaced, after which all further requests are inspected.
     has_replaced: bool,
 }
 

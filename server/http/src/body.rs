@@ -25,8 +25,8 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 const TIME_MAX: Duration = Duration::from_mins(1);
 /// The time that each byte adds to that: what it takes at 1 Mbit/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(8);
-/// A large request holds its memory from its announcement on. It loses that when nothing more has arrived for
-/// this long.
+/// A large request holds its memory as soon as it has announced its length. It fails if nothing more arrives
+/// for this long.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The body of a client's request.
@@ -35,7 +35,8 @@ pub struct ClientBody {
     /// The `Content-Length`, or 0.
     announced_bytes: usize,
     pub(crate) account: Account,
-    /// Runs while much has been paid for and has not arrived.
+    /// The timer for `SILENCE_MAX`. It runs only while memory is reserved for many bytes that have not
+    /// arrived.
     silence: Option<Pin<Box<Sleep>>>,
 }
 
@@ -61,8 +62,8 @@ impl ClientBody {
         &self.account
     }
 
-    /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one
-    /// offloads the call.
+    /// Reads the whole body, of at most `bytes_max`. Its memory stays charged until the call is answered.
+    /// After a large body, the call continues on a blocking thread (`runtime::offload`).
     pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
         let (mut bytes, mut data, began) = (Vec::new(), Bytes::new(), Instant::now());
         let mut grant = self.account.grant(Class::Requests);

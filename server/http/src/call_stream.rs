@@ -1,7 +1,9 @@
 //! `kvnode.v1.Calls/Exchange`: a client's unary calls, packed into one stream.
 //!
-//! Each call gets an account of its own, and is then served by the code that serves a single call: its
-//! protocol's fast path, or the [`Router`].
+//! Each call gets an account of its own in the memory budget, and is then served by the code that serves a
+//! single call: its protocol's fast path, or the [`Router`]. The calls are numbered in their order, and a
+//! call is *taken* once the node has promised it a result. When the stream begins to end, the node sends the
+//! *count* of the taken calls, and the client sends the others again on a new stream.
 //!
 //! Invariants:
 //! 1. No call waits for another. A stream that cannot take a call ends instead.
@@ -45,13 +47,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// How long a stream takes calls. The next one passes through the client's load balancer again.
+/// How long a stream takes calls. The client's next stream then passes through its load balancer again.
 const LIFETIME: Duration = Duration::from_secs(10);
 /// How long the client has to close its side. Until then, ending the response would reset the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// So many calls are submitted without asking for admission again.
 const CALLS_PER_ADMISSION: usize = 64;
-/// This much of a large message has all fields of its call but the request.
+/// The first so many bytes of a large message contain all fields of its call except the request itself.
 const HEAD_BYTES: usize = 1 << 10;
 /// The headers that describe one call, so that those of the stream do not apply.
 const CALL_HEADERS: [&str; 4] = ["grpc-timeout", "traceparent", "content-length", proto::TICKET_HEADER];
@@ -138,7 +140,8 @@ impl CallStream {
             select(pin!(sleep(LIFETIME)), pin!(closing.cancelled())).await;
         });
         let mut requests = Requests { body, buffer: BytesMut::new() };
-        // The client learns from the response that its messages arrive while the stream is open.
+        // The response begins only after the first bytes of the request. That shows the client that no proxy
+        // holds its messages back until the stream ends.
         if !matches!(select(pin!(requests.read_more()), &mut expired).await, Either::Left((Ok(()), _))) {
             return responder.send_status(Status::ok(""));
         }
@@ -240,7 +243,8 @@ impl CallStream {
         let admitted = accounts.admit_calls();
         let is_full =
             usize::try_from(self.taken.get() - self.answered.get()).is_ok_and(|n| n >= OPEN_CALLS_MAX);
-        // Refusals take memory too, if the client does not read them.
+        // A call without memory usually gets a refusal. But refusals take memory too if the client does not
+        // read them, so the stream then ends.
         if is_full || admitted.is_err() && self.outbox.has_backlog() {
             return Err(End::Orderly);
         }

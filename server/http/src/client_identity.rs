@@ -32,7 +32,7 @@ pub struct ClientIdentity {
     certificate: Option<CertificateNames>,
     /// Set if each request needs a credential.
     pub(crate) public_address: Option<PublicAddress>,
-    /// Whether it needs one although the node has no login.
+    /// Whether the client needs a credential although the node has no login, so that it cannot have one.
     is_shut_out: bool,
     /// The binding of the listener, if it has one.
     pub(crate) listener: Option<Arc<ListenerBinding>>,

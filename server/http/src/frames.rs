@@ -49,8 +49,8 @@ impl FrameScanner {
         FrameScanner { header: [0; HEADER_BYTES], header_bytes: 0, skip_bytes: PREFACE.len() }
     }
 
-    /// Consumes `bytes` up to the first frame that `admit` refuses, and returns how many that are. The
-    /// argument of `admit` says whether the frame is known to be HEADERS.
+    /// Consumes `bytes` up to the first frame that `admit` refuses, and returns their number. The argument of
+    /// `admit` says whether the frame is known to be HEADERS.
     pub(super) fn advance(&mut self, bytes: &[u8], mut admit: impl FnMut(bool) -> bool) -> usize {
         let mut at = 0;
         loop {

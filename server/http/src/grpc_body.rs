@@ -19,9 +19,11 @@ use tonic::Status;
 pub struct GrpcRequestBody {
     body: ClientBody,
     framing: Framing,
+    /// The frame that has arrived, and that tonic gets once it is paid for.
     held: Option<Bytes>,
     /// The memory that `held` needs, until it has been granted.
     unpaid_bytes: Option<usize>,
+    /// The wait for that memory while history or watches free it.
     room: RoomWait,
     grant: Grant,
     /// The longest message so far. tonic's buffer keeps that size until the call ends.
@@ -31,7 +33,7 @@ pub struct GrpcRequestBody {
 /// The memory for a message.
 fn message_cost(length: usize) -> usize {
     match length {
-        // The buffer and the value.
+        // tonic's buffer and the decoded value.
         ..LARGE_BYTES => 2 * length,
         // These two, and the frame that goes to other nodes.
         LARGE_BYTES..=TRANSACTION_BYTES_MAX => 3 * length,
@@ -147,6 +149,7 @@ impl HttpBody for GrpcRequestBody {
             }
         }
         ready!(self.poll_pay(context)).map_err(|report| Status::from(ApiError::from(report)))?;
+        // Yielding lets the call move to a blocking thread, where it is polled again.
         if needs_offload() {
             context.waker().wake_by_ref();
             return Poll::Pending;

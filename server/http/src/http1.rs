@@ -35,6 +35,8 @@ const FEATURE_NAMES: &str = "raw-values, combined-items";
 pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Result<()> {
     let (stream, is_queued) = (Mutex::new(stream), AtomicBool::new(false));
     let service = service_fn(|mut request: Request<Incoming>| {
+        // `is_queued` says that the latest request is cancelled as soon as the client closes its sending
+        // side.
         is_queued.store(router.find(request.uri().path()).1.is_cancelled_by_eof, Ordering::Relaxed);
         router.client.identity.attach_to(&mut request);
         let request = ClientBody::wrap(request.map(Source::Http1), router.client.accounts.begin_call());
@@ -64,8 +66,9 @@ pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Resu
     let mut abandoned = pin!(async {
         poll_fn(|context| stream.lock().poll_eof(context)).await;
         let closed_at = Instant::now();
-        // HTTP/1 has no ping that could tell a watcher that has gone from one that has only closed its
-        // sending side.
+        // HTTP/1 has no ping that could tell a client that has gone from one that has only closed its sending
+        // side. So the connection stays for a while, unless other clients need the memory of its waiting
+        // call.
         while !is_queued.load(Ordering::Relaxed)
             && closed_at.elapsed() < HALF_CLOSED_MAX
             && !router.client.accounts.waits_in_scarce_memory()

@@ -7,7 +7,7 @@
 //! Invariants:
 //! 1. `h2` holds at most one batch of received frames (`inbound`). Calls are accepted, and bodies copied out
 //!    (`request_stream`), before it reads the next.
-//! 2. Every call has an account until its response is sent.
+//! 2. Every call has an account in the memory budget until its response is sent.
 
 use super::body::{BodyError, ClientBody, Source};
 use super::call_stream::CallStream;
@@ -51,8 +51,8 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// client that cancels many calls at once would lose its connection, and the other calls on it.
 const PENDING_RESETS_MAX: usize = 4096;
 /// `h2` charges each small DATA frame up to 256 bytes until it is read, and closes the connection beyond this
-/// budget. Frames of a call that has ended are never read, and take no memory. This allows a whole window of
-/// lease renewals or watch requests to be among them.
+/// budget. The frames of a call that has ended are never read, so they stay charged although they take no
+/// memory. The budget therefore allows for a whole window of frames of 12 bytes, such as lease renewals.
 const DATA_FRAME_BUDGET_BYTES: usize = (1 << 20) / 12 * 256;
 /// A stream with this much unsent data gets no more. `h2` needs about 300 bytes for each frame, however
 /// small.
@@ -74,7 +74,7 @@ struct Http2Connection {
     peer: Option<SocketAddr>,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
-    /// The request bodies that are still arriving.
+    /// The tasks that copy the request bodies which are still arriving out of `h2`.
     pumps: RefCell<FuturesUnordered<RequestPump>>,
     /// Set once the connection carries a call that any node could answer, so that it is drained when this
     /// node leaves. Administration and health checks are meant for this node, and do not set it.
@@ -141,6 +141,7 @@ pub(super) async fn serve(
             if is_closing && liveness.shut_down(&mut connection, &socket, context) {
                 continue;
             }
+            // If reading has paused, the loop goes on with the next batch. Otherwise it waits here.
             if !socket.next_batch() && !ready!(liveness.poll(&connection, &socket, context)) {
                 return Poll::Ready(Ok(()));
             }
@@ -185,6 +186,8 @@ struct Call {
     account: Account,
 }
 
+/// Serves a new stream: at once if it has a fast path and its message has arrived, after waiting for the rest
+/// of a small message, or else on the slow path.
 fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let fast_path = fast_path_of(&calls.router, &request);
     let (head, mut body) = request.into_parts();
@@ -346,7 +349,8 @@ fn progress(bytes: &[u8]) -> Progress {
 }
 
 impl MessageReader {
-    /// A complete message stays in the reader only if it was declined.
+    /// Whether the call needs the slow path. That includes a complete message, which stays in the reader only
+    /// if its protocol has declined it.
     fn is_irregular(&self) -> bool {
         progress(&self.bytes) != Progress::Partial
     }

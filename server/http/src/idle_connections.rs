@@ -1,7 +1,7 @@
 //! Connections that have not sent their first bytes yet.
 //!
-//! They take no slots from active connections, but may use free ones: thousands of clients connect at once
-//! when another node fails. If there are too many, the oldest is closed.
+//! They have a limit of their own, which rises by the number of unused slots for served connections, because
+//! thousands of clients connect at once when another node fails. If there are too many, the oldest is closed.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;

@@ -2,7 +2,7 @@
 //!
 //! Left alone, `h2` reads all available bytes before it yields a request, and drops every open stream at end
 //! of file. Here the connection's loop decides when it may read on, and when it sees the end. The loop can
-//! also send a frame of its own.
+//! also send a frame of its own. What `h2` may read before the loop has accepted its requests is a *batch*.
 
 use super::authority::AuthorityFilter;
 use super::frames::FrameScanner;
@@ -22,7 +22,8 @@ const BATCH_BYTES: usize = 32 << 10;
 /// Reading also pauses after this many frames. `h2` never frees the 300 bytes that it needs for each frame
 /// that it holds at once.
 const BATCH_FRAMES: usize = 64;
-/// A batch does not end between the frames of a typical call.
+/// A batch takes a HEADERS frame only if it has room for this many, so that it does not end between the
+/// frames of a typical call.
 const CALL_FRAMES: usize = 3;
 
 /// What the socket and the connection's loop share.
@@ -71,7 +72,8 @@ impl SocketState {
             && written.is_ready()
             && self.is_batch_full.get()
         {
-            // The client reads, and its pong may be among the frames that wait.
+            // The client reads again, and its pong may be among the frames that wait. So it does not count as
+            // silent.
             self.has_read.set(true);
         }
         written

@@ -4,8 +4,8 @@
 //! A connection's first byte shows whether it uses TLS, and the next bytes identify the HTTP version. HTTP/2
 //! connections stay on their client thread (`runtime::event_loop::ClientThreads`), where a protocol may
 //! answer a call on its fast path. So do HTTP/1 connections that a protocol claims. `Router` serves
-//! everything else on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small
-//! writes.
+//! everything else, which is the *slow path*, on the runtime in which [`ClientServer::new`] was called, so
+//! that it cannot delay small writes.
 
 mod accounted_body;
 mod admission;
@@ -100,6 +100,7 @@ pub struct ClientServer {
     opened: Option<CancellationToken>,
     readiness: Readiness,
     shutdown: CancellationToken,
+    /// Cancelled when the listeners and all connections have ended.
     served: CancellationToken,
 }
 
@@ -249,7 +250,8 @@ impl ClientServer {
         // A call without an address would be missing in the audit log. Its client has already reset the
         // connection.
         let Ok(from) = stream.peer_addr() else { return };
-        // Its first call may be in flight. Wait and reject it, so that its outcome is not unknown.
+        // At shutdown, the connection's first call may be in flight. Wait and reject it, so that its outcome
+        // is not unknown.
         let too_late = async {
             self.shutdown.cancelled().await;
             tokio::time::sleep(FIRST_BYTE_AT_SHUTDOWN).await;
@@ -269,6 +271,8 @@ impl ClientServer {
             return tracing::debug!("closed a client connection: connection limit reached");
         };
         let stream = stream.with_accounts(&accounts);
+        // The connection is closed if a later rotation of CAs or secrets leaves its client's certificate
+        // untrusted.
         let trust =
             rotations.distrusted(stream.transport()).map(|distrusted| self.close_after(distrusted, &closing));
         let (runtime, address) = (self.runtime.clone(), ClientAddress(from.ip().to_canonical()));

@@ -83,6 +83,7 @@ impl Liveness {
         context: &mut Context<'_>,
     ) -> Poll<bool> {
         if socket.is_at_eof.get() {
+            // With no response left to send, `h2` may see the end of file, and close the connection.
             if !connection.has_streams() && !socket.reports_eof.replace(true) {
                 return Poll::Ready(true);
             }

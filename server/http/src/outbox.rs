@@ -1,4 +1,5 @@
-//! The results of the calls on one stream, from when they are ready until the connection takes them.
+//! The results of the calls on one stream (`call_stream`), from when they are ready until the connection
+//! takes them.
 //!
 //! Invariants:
 //! 1. Each call gets exactly one result.
@@ -29,10 +30,11 @@ pub(crate) struct Outbox(Mutex<Results>);
 
 #[derive(Default)]
 struct Results {
-    /// Messages of the results that are too small for the budget to count.
+    /// The results that are too small for the budget to count, already packed into messages.
     small: VecDeque<Message>,
     /// The other responses. They take turns.
     large: VecDeque<LargeResponse>,
+    /// Wakes the stream's task, if that waits for a result.
     sender: Option<Waker>,
 }
 
@@ -40,7 +42,8 @@ struct Results {
 pub(crate) struct Message {
     /// It begins with room for gRPC's prefix.
     pub(crate) bytes: Vec<u8>,
-    /// One for each call whose result ends in it.
+    /// The grant of each call whose result ends in this message. A call counts as open while its grant
+    /// exists.
     pub(crate) calls: Vec<Grant>,
 }
 
@@ -150,8 +153,8 @@ impl ResultSlot {
         ResultSlot { outbox: Arc::clone(outbox), number, grant: Some(grant) }
     }
 
-    /// Sends a framed response, whose first part has the prefix. `paid` counts it, unless the parts are
-    /// attached to grants.
+    /// Sends a response whose first part begins with gRPC's prefix. `paid` is the grant that counts its
+    /// memory, or `None` if the parts have grants attached. Without a prefix, the slot is dropped unused.
     pub(crate) fn send_parts(mut self, parts: &mut [Bytes], paid: Option<Grant>) {
         let Some(first) = parts.first_mut().filter(|first| first.len() >= PREFIX_BYTES) else { return };
         first.advance(PREFIX_BYTES);

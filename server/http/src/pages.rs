@@ -14,7 +14,8 @@ pub(super) fn is_probe(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz")
 }
 
-/// Answers any request that is not gRPC. The reasons of `/readyz` name the ring and its members.
+/// Answers a request other than gRPC for a path that no protocol serves. The reasons of `/readyz` name the
+/// ring and its members, so only a client for which it `shows_reasons` gets them.
 pub(super) async fn answer<B>(
     readiness: &Readiness,
     request: &Request<B>,

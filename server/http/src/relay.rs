@@ -28,7 +28,7 @@ pub(super) async fn deliver(mut answer: ResponseFuture, is_head: bool, mut respo
     });
     let Some(response) = response.await else { return };
     drop(answer);
-    // The receiver may have been dropped.
+    // This fails if the client has gone, or if the stream was reset because of an error.
     let _ = send(response, is_head, respond).await;
 }
 
@@ -38,6 +38,7 @@ async fn send(
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), BoxError> {
     let (mut head, mut body) = response.into_parts();
+    // The router has added the call's account if the call is a watch.
     let watch = head.extensions.remove::<Account>();
     // HTTP/2 forbids both headers.
     head.headers.remove(CONNECTION);
@@ -92,8 +93,8 @@ async fn send(
     }
 }
 
-/// Sends a part of a watch's response. If the watch has to give way, it resets the stream, which drops all
-/// that is queued.
+/// Sends a part of a watch's response. If the client does not read while memory is short (`Stall`), it resets
+/// the stream, which drops all that is queued.
 async fn send_events(
     stream: &mut SendStream<Bytes>,
     watch: &Account,
@@ -115,8 +116,8 @@ async fn send_events(
             stream.send_reset(h2::Reason::REFUSED_STREAM);
             return Err("the client does not read".into());
         } else if data.len() <= PIECE_BYTES {
-            // The end of a large message must not keep all of it in the queue, where nothing would notice a
-            // stall.
+            // The last piece of a large message is copied. It would otherwise keep the whole message's memory
+            // in `h2`'s queue, where nothing notices a stall.
             let last = if is_large { Bytes::copy_from_slice(&data) } else { data };
             return Ok(stream.send_data(last, is_last)?);
         }

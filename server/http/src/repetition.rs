@@ -1,8 +1,9 @@
-//! Requests that a proxy may repeat: how a client learns that there is no proxy, and the ticket of a call
-//! that must run only once.
+//! Protects writes from an HTTP proxy, which may repeat a request without the client's knowledge. A client
+//! asks whether its connection is *direct*, which means without a proxy. If it is not, the client can add a
+//! ticket to a call that must run only once.
 //!
-//! Invariant: of the sendings with one ticket, at most one reaches its protocol, and only its response is
-//! marked.
+//! Invariant: of the sendings with one ticket, at most one reaches its protocol, and only its response says
+//! that the ticket was used.
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,8 +1,8 @@
 //! The body of an HTTP/2 request, buffered outside of `h2`.
 //!
 //! `h2` keeps about 300 bytes for each unread DATA frame, and the read buffer that the frame is part of. Flow
-//! control counts only the payload. So the connection's task copies every frame out as it arrives, whether or
-//! not the call reads its body.
+//! control counts only the payload. So a *pump* in the connection's task copies every frame out as it
+//! arrives, whether or not the call reads its body.
 //!
 //! Invariants:
 //! 1. Unread bytes count against the memory budget. A body that does not fit ends with an error.
@@ -37,7 +37,7 @@ struct Buffer {
     /// The reader has paid for the next so many bytes.
     prepaid_bytes: usize,
     grant: Grant,
-    /// `None` if no stream is behind it.
+    /// `None` for the empty body of `RequestStream::ended`.
     window: Option<FlowControl>,
     /// No more bytes will be added.
     is_closed: bool,

@@ -72,8 +72,8 @@ impl Router {
         if !route.needs_auth {
             Ok(Caller::UNAUTHENTICATED)
         } else if request.method() == Method::OPTIONS && !route.is_grpc_only {
-            // Pages answer OPTIONS without credentials. One that overlooks the method must not run the
-            // request.
+            // Pages answer OPTIONS without credentials. The caller has no permission, so that a page which
+            // overlooks the method cannot run the request.
             Ok(Caller::nobody())
         } else {
             self.server.api.info().access.authenticate(request.headers(), request.extensions())
@@ -95,9 +95,10 @@ impl Router {
         let call = Box::pin(async move {
             let Ok(mut response) = answer.await;
             if payer.is_watch() {
-                // `relay` ends a watch that has to give way.
+                // `relay` needs the account, to end a watch whose client does not read while memory is short.
                 response.extensions_mut().insert(payer.clone());
             }
+            // The protocol charges the frames of such a stream itself.
             if route.is_cheap_stream && is_grpc {
                 payer.settle();
                 return Ok(response);
@@ -142,7 +143,7 @@ impl Router {
         }
         if let Some(protocol) = protocol {
             let api = self.server.api.for_call(account, caller);
-            // A ticket is logged, which a caller without a login must not cause.
+            // Using a ticket writes to a partition's log, which a caller without a login must not cause.
             if route.needs_auth && !request.method().is_safe() && repetition::has_ticket(request.headers()) {
                 return Arc::clone(self).call_once(api, request);
             }

@@ -59,7 +59,7 @@ impl ClientStream {
         }
     }
 
-    /// Makes writes fail when the watches among these accounts have to give way.
+    /// Makes writes fail if the connection has watches, and its client does not read while memory is short.
     pub(super) fn with_accounts(self, accounts: &Arc<Connection>) -> ClientStream {
         ClientStream { accounts: Some(Arc::clone(accounts)), ..self }
     }

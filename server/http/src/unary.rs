@@ -1,5 +1,8 @@
-//! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream or in the outbox
-//! of a shared one.
+//! gRPC calls that are answered on the connection's thread: directly on their HTTP/2 stream, or *packed* into
+//! a stream that they share with other calls (`call_stream`).
+//!
+//! The memory for a response is reserved in the call's account from an estimate, before the response is
+//! built. It stays charged until the connection has sent the response.
 
 use crate::BoxError;
 use crate::deadline::with_deadline;
@@ -172,7 +175,8 @@ impl Responder {
         self.account.settle();
         let bytes = parts.iter().map(Bytes::len).sum();
         if self.grant.bytes() >= bytes / 2 {
-            // The estimate was granted, and the response has been built.
+            // The estimate was about right and was granted, so a response that is built already is not
+            // refused.
             self.grant.force(bytes);
         } else if let Err(report) = self.grant.resize(bytes) {
             return self.refuse(report);
@@ -216,8 +220,8 @@ impl Responder {
         });
     }
 
-    /// Runs the handler of a call on this thread, until it has much to convert. It must start no task, and
-    /// end by itself.
+    /// Runs the handler of a call on this thread, and on a blocking thread once it has much to convert. The
+    /// handler must start no task, and end by itself.
     pub fn run_here<T: Message>(self, handler: impl Future<Output = Result<T, Status>> + Send + 'static) {
         let account = self.account.clone();
         account.set_deadline(self.timeout.unwrap_or_default());

@@ -2,7 +2,8 @@
 //! seconds.
 //!
 //! By itself it does that only when it frees further pages, so a node would keep the memory of a mass
-//! deletion.
+//! deletion. Here, to *trim* is to read the resident size, and to return free memory if that is near the
+//! limit.
 
 use core::cell::Cell;
 use core::hint::black_box;
@@ -17,11 +18,13 @@ const MARGIN_BYTES_MAX: usize = 32 << 20;
 const TRIM_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a thread returns free memory in any case.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
-/// A trim takes longer in a larger heap. So a thread pauses for a nanosecond for so many resident bytes:
-/// around large blocks, and otherwise.
+/// A trim takes longer in a larger heap, so the pause after it is the resident size divided by one of these,
+/// in nanoseconds. The first applies around large blocks, and the second otherwise. At 1 GiB, the pauses are
+/// 1 ms and 17 ms.
 const BYTES_PER_PAUSE_NS: [u64; 2] = [1024, 64];
 
-/// It is 0 unless the process is one node.
+/// The resident size from which free memory is returned at once. It is 0, which turns this module off, unless
+/// the process is one node.
 static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(0);
 /// Whether the process was that large at the event loop's last reading.
 static IS_NEAR_LIMIT: AtomicBool = AtomicBool::new(false);
@@ -105,7 +108,8 @@ fn trim_after(earliest: Option<Instant>, expected_bytes: u64) {
     NEXT_TRIM.set(pauses.map(|pause| Instant::now().checked_add(pause)));
 }
 
-/// `mi_collect` has no safe binding, but mimalloc calls it before it lets an allocation fail.
+/// Returns free memory to the system. `mi_collect` has no safe binding, but mimalloc calls it before it lets
+/// an allocation fail, so this asks for an impossible one.
 pub(crate) fn release() {
     let mut block = Vec::<u8>::new();
     _ = block.try_reserve_exact(usize::MAX / 2);

@@ -1,7 +1,13 @@
 //! The one budget for the memory and the work that clients cause, in every protocol.
 //!
-//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. Slots wait
-//! in order, and bytes only for what gives way. `classes` has the table of both.
+//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. A call
+//! waits for a slot in a queue. It is refused bytes at once, unless history or watches can *give way* by
+//! freeing theirs. `classes` has the table of both.
+//!
+//! Here a *holder* is a connection, a tenant or a user. A grant counts to at most one of each kind, and must
+//! fit into the *share* of every one. For example, if data and the other holders leave 80 MiB, a connection
+//! may hold 40 MiB, a tenant 60 MiB and a user 70 MiB. The *reserve* is the memory that data may not use, and
+//! the *margin* is what concurrent calls leave free for the program itself (`docs/design/memory.md`).
 //!
 //! Invariants:
 //! 1. Grants and stored data together stay within `--max-memory`, apart from the overdraft for small holders
@@ -55,13 +61,13 @@ const OVERDRAFT_BYTES_MAX: usize = 4 << 20;
 const BACKUPS_DIVISOR: usize = 4;
 /// The buffers of a full backup and of a delta beside it.
 const BACKUPS_BYTES: usize = 16 << 20;
-/// Data leaves them at most this fraction of the limit.
+/// Data leaves those buffers at most this fraction of the limit.
 const BACKUPS_ROOM_DIVISOR: usize = 6;
 /// The program and the allocator's overhead. A small node counts only this fraction of its limit.
 pub(crate) const PROGRAM_BYTES: usize = 40 << 20;
 const PROGRAM_DIVISOR: usize = 6;
-/// The margin is at most this multiple of the other calls' messages. So concurrent calls get at least a
-/// quarter of the capacity.
+/// The margin is at most this multiple of the bytes of the other calls' messages. So concurrent calls get at
+/// least a quarter of the capacity.
 const PROGRAM_BYTES_PER_BYTE: usize = 3;
 
 /// What the limits of all classes derive from.
@@ -121,11 +127,12 @@ pub(crate) fn wait_max(operation_deadline: Duration) -> Duration {
 /// Something that has a share of the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Holder {
+    /// A connection, identified by an address. It has a share of its own in each class.
     Connection(usize, Class),
-    /// A tenant's watchers, which share their events across connections.
+    /// Takes the place of the connection for events, which a tenant's watchers share across connections.
     Watchers(Tenant),
-    /// The events and the responses of a tenant's watches. They do not count as its calls, so that they leave
-    /// it room to write.
+    /// Takes the place of the tenant for the events and the responses of its watches. They do not count as
+    /// its calls, so that they leave it room to write.
     Watches(Tenant),
     Tenant(Tenant),
     User(u64),
@@ -138,7 +145,7 @@ type Holdings = FxHashMap<Holder, usize>;
 
 impl Holder {
     /// The most that it may hold, if it has `own` bytes and the others leave `left`. One that holds little
-    /// gets the largest message.
+    /// may add a message as large as the reserve.
     fn share(self, own: usize, left: usize, reserve_bytes: usize) -> usize {
         let share = match self {
             Holder::Connection(..) if own == 0 => left,
@@ -221,10 +228,12 @@ fn is_of_watch(holders: Holders) -> bool {
 #[derive(Debug, Default)]
 pub struct Budget {
     limits: OnceLock<Limits>,
+    /// What the core last reported.
     core: Mutex<MemoryUsage>,
-    /// These three change only under the lock of `holders`.
+    /// The bytes of each class. This and the next two fields change only under the lock of `holders`.
     classes: [AtomicUsize; Class::ALL.len()],
     overdrawn_bytes: AtomicUsize,
+    /// The events and responses of all watches.
     watch_bytes: AtomicUsize,
     holders: Mutex<Holdings>,
     shortage: Mutex<Shortage>,
@@ -286,8 +295,8 @@ impl Budget {
         self.classes[class.index()].load(Ordering::Relaxed)
     }
 
-    /// The bytes of all grants. On a small node, the buffers of backups could fill the reserve, so their rest
-    /// counts as the program's.
+    /// The bytes of all grants. On a small node, the buffers of backups could fill the reserve. They count
+    /// only up to their share, and the rest is treated as the program's own memory.
     pub fn held(&self) -> usize {
         let counted = |class| {
             let bytes = self.held_by(class);
@@ -389,7 +398,8 @@ impl Budget {
         self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes), true)
     }
 
-    /// The narrowest holder whose share a demand exceeds, with that share.
+    /// The narrowest holder whose share a demand exceeds, with that share. `None` if the demand fits once
+    /// `freed` is gone.
     fn exceeded_share(&self, holdings: &Holdings, demand: Demand, freed: Freed) -> Option<(Holder, usize)> {
         let Demand { holders, class, bytes, call_bytes, claim, .. } = demand;
         let held = self.held().saturating_sub(freed.watch_bytes + freed.message_bytes);
@@ -406,6 +416,8 @@ impl Budget {
         let capacity = self
             .capacity_for(class, call_bytes + freed.watch_bytes + freed.message_bytes)
             .saturating_add(freed.history_bytes);
+        // `message_bytes` is what the call already holds of the same message. A holder that has little else
+        // may exceed its usual share with it.
         let (message_bytes, is_text) = match claim {
             Claim::Response { held_bytes, is_text } => (held_bytes, is_text),
             // A request is one message, in however many steps it is decoded.
@@ -418,8 +430,8 @@ impl Budget {
             let share =
                 holder.share(own(holder).saturating_sub(message_bytes), left, self.limits().reserve_bytes());
             if is_text && matches!(holder, Holder::Connection(..)) {
-                // The transaction that has read the values, which are half of the bytes, may not have ended
-                // yet.
+                // Text must leave the margin even if it is alone. The transaction that has read the values,
+                // which are half of the bytes, may still hold them, and is about to end.
                 let left = left.saturating_add(self.core.lock().transaction_bytes.min(bytes / 2));
                 share.min(self.text_bytes_max(left, bytes > message_bytes))
             } else {

@@ -70,8 +70,8 @@ pub use waiter::{DeadlineExpired, PROBE_KEY, ReplyCallback};
 const BATCHING_OPERATIONS: RangeInclusive<usize> = 3..=64;
 /// The longest time over which iterations share packets.
 const BATCH_TIME_MAX: Duration = Duration::from_micros(400);
-/// An alarm that would fire at least this much too early is re-armed, at most [`REARMS_MAX`] times per such
-/// period.
+/// The alarm wakes the loop for its next timeout. If that timeout moves later by at least this much, the
+/// alarm is re-armed, at most [`REARMS_MAX`] times per such period.
 const EARLY_MIN: Duration = Duration::from_millis(10);
 /// On an idle node every ping reply moves the next timeout, and answered pings should cause no wakeup.
 const REARMS_MAX: usize = 4;
@@ -82,8 +82,9 @@ struct LoopState {
     core: Box<dyn Core>,
     transport: TransportHandle,
     wal: Option<BatchSender>,
-    /// The memory of the batch in flight.
+    /// The memory of the WAL batch that is being written.
     wal_grant: Grant,
+    /// How much of its deadline an operation may spend in this node's queues.
     wait_max: Duration,
     events: mpsc::Sender<Event>,
     waiters: FxHashMap<RequestId, ReplyWaiter>,
@@ -91,12 +92,14 @@ struct LoopState {
     operations: usize,
     deadlines: BTreeSet<(Time, RequestId)>,
     fair_queue: FairQueue<Request>,
-    /// Operations that found their tenant's queue full. The next iteration answers them.
+    /// Operations that found their tenant's queue full, or waited in it for too long. The next iteration
+    /// answers them.
     refused: Vec<RequestId>,
     tracer: Option<Tracer>,
     meter: IterationMeter,
     resident: ResidentWatch,
     request_last: u64,
+    /// The core's messages to its own node, which it gets in a later iteration.
     to_self: VecDeque<(Message, Option<Trace>)>,
 }
 
@@ -272,6 +275,7 @@ impl EventLoop {
         if let Some(at) = deadline {
             state.deadlines.insert((at, id));
         }
+        // The time that the call has already waited in queues counts as part of the operation.
         let began = Time(began.0.saturating_sub((Time(0) + waited).0));
         state.operations += usize::from(operation.is_some());
         let (handler, span) = (Some(handler), span.map(Box::new));
@@ -308,6 +312,7 @@ impl EventLoop {
                         state.waiters.remove(&id).expect("a request has its waiter until it is answered");
                     state.start_request(self.cached_now(), Some(tenant), id, request, waiter);
                 }
+                // An operation without a handler has passed its deadline, and is not started any more.
                 Turn::Start(id, ..) | Turn::Refuse(id) => state.refused.push(id),
             }
         }
@@ -316,7 +321,7 @@ impl EventLoop {
 
     /// Runs an iteration whenever one is due. Never returns.
     async fn drive(&self, alarm: Alarm) {
-        // When the alarm fires next, and when it was last armed.
+        // When the alarm fires next, and the last few times at which it was armed.
         let mut armed: Option<Time> = None;
         let mut sets = VecDeque::from([Time(0); REARMS_MAX]);
         let inner = &*self.0;
@@ -324,6 +329,7 @@ impl EventLoop {
         loop {
             let has_fired = self.wait_until_due(&alarm).await;
             self.run_batch().await;
+            // If the peers have a thread of their own, the core must not produce more than that can send.
             inner.peers.from_core.wait_for_room().await;
             let now = self.cached_now();
             armed.take_if(|at| has_fired || *at <= now);
@@ -353,6 +359,7 @@ impl EventLoop {
                 if has_waited {
                     return Poll::Ready(has_fired);
                 }
+                // Even an iteration that is due yields once, so that the runnable tasks add their input.
                 context.waker().wake_by_ref();
             }
             has_waited = true;
@@ -382,6 +389,8 @@ impl EventLoop {
         }
     }
 
+    /// Executes the core's effects, and does the periodic work. With `defers_flush`, messages to peers stay
+    /// in the transport, to share their packets with those of the next iteration.
     fn iterate(&self, now: Time, defers_flush: bool) {
         let inner = &*self.0;
         inner.is_due.set(false);
@@ -539,8 +548,8 @@ impl LoopState {
     fn start_write(&mut self) {
         let Some(wal) = &mut self.wal else { return };
         if let Some(mut batch) = self.core.poll_write() {
-            // The core's wall clock misses the corrections since the start, and the next start compares with
-            // this one.
+            // The next start compares this time with the system's clock. The core's own wall clock would miss
+            // the corrections of that clock since this start.
             batch.set_time(platform::unix_ms());
             self.wal_grant.force(storage::codec::held_bytes(&batch.records));
             wal.send(batch);

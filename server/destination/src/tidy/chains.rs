@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. The deltas of a chain are deleted with the newest first, so an interruption leaves a shorter chain that
 //!    is whole.
-//! 2. Before the first of them is deleted, their names are searched for a loss of data.
+//! 2. Before the first of them is deleted, the ring's sizes in their names are searched for a loss of data
+//!    (see `retention`).
 
 use super::{is_own, try_each};
 use crate::deltas::{self, ListedChain};
@@ -15,7 +16,8 @@ use core::cell::Cell;
 use errors::Diagnostic;
 use ring::RingId;
 
-/// An attempt begins with no further chain after so many deltas, which is twice what a chain can have.
+/// An attempt turns to no further chain once it has deleted so many deltas, which is twice what a chain can
+/// have.
 const DELETIONS_MAX: usize = 20_000;
 
 /// Goes through the chains before the window of the retention. It adds the losses that it finds to `marks`.
@@ -28,6 +30,7 @@ pub(super) fn thin_out(
     let (storage, ring, mut plan) = (transfer.storage, oldest.ring, retention::plan(all, marks));
     let (window_start, deletions) = (plan.window_start, Cell::new(0));
     let (mut next, mut listed) = (Some(oldest), Ok(()));
+    // Yields the sequence number of each chain, with the first delta of the next.
     let chains = core::iter::from_fn(|| {
         let sequence = next?.sequence;
         if sequence >= window_start || deletions.get() >= DELETIONS_MAX {
@@ -58,6 +61,7 @@ pub(super) fn thin_out(
         if let Some(lost) = retention::largest_loss(sizes)
             && let Err(index) = marks.binary_search_by_key(&sequence, |mark| mark.sequence)
         {
+            // The chain stays only if the retention ranks its loss among those that it keeps.
             marks.insert(index, LossMark { sequence, lost });
             plan = retention::plan(all, marks);
             if plan.losses.contains(&sequence) {

@@ -1,5 +1,5 @@
-//! Parses the text of a request. Its values are encoded on the way, so only the messages around them become a
-//! tree.
+//! Parses the text of a request. Each `kvnode.v1.Value`, which may be large, goes straight into its stored
+//! encoding, so only the messages around the values become a tree of JSON.
 
 use crate::transcoder::VALUE;
 use core::fmt;
@@ -66,6 +66,7 @@ impl Expected {
     }
 }
 
+/// Parses one place of the text, and adds the values that it finds to the list.
 struct Seed<'a>(Expected, &'a mut Values);
 
 impl<'de> DeserializeSeed<'de> for Seed<'_> {
@@ -124,7 +125,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let mut all = Map::new();
         while let Some(name) = members.next_key::<String>()? {
             if all.is_empty() && name == NUMBER_KEY {
-                // No number is valid here, so its digits do not matter.
+                // This is how `serde_json` passes a number. A message, list or map is expected here, so any
+                // number is invalid, and its digits do not matter.
                 return members.next_value::<IgnoredAny>().map(|_| Json::from(0));
             }
             let member: Json = match self.0.member(&name) {

@@ -151,6 +151,7 @@ impl Transcoder {
             encode_bytes(field.number(), &uuid.to_be_bytes().to_vec(), message);
             return Ok(());
         }
+        // A single string needs no conversion.
         if let (Json::String(text), Kind::String, false) = (&json, field.kind(), field.is_list())
             && !text.is_empty()
         {

@@ -16,7 +16,8 @@ use runtime::offload;
 use tonic::Status;
 use tonic::body::Body;
 
-/// A message and its text take up to this fraction more than two messages, which leaves room for base64.
+/// A call has reserved twice the size of its values. The message and its text may take this fraction more,
+/// which leaves room for base64.
 const TEXT_SURPLUS_DIVISOR: usize = 4;
 
 /// How an API writes a stream.
@@ -52,6 +53,7 @@ impl Lines {
         };
         let Some(message) = message else { return Ok(None) };
         let (transcoder, kind, envelope) = (self.transcoder.clone(), self.kind.clone(), self.format.envelope);
+        // `waiting` counts the message until its conversion begins, which may have to wait for a thread.
         let (account, waiting) = (
             self.account.clone(),
             self.account.reserve(Class::Responses, message.len()).map_err(ApiError::from)?,

@@ -31,6 +31,7 @@ impl Transcoder {
         [before, after]: [&str; 2],
         reserve: Reserve<'_>,
     ) -> Result<Pieces, Diagnostic> {
+        // The message is reserved, and so are the trees into which `write_value` may decode its values.
         let tally = Schema::get().scan_type(kind.full_name(), &message).unwrap_or_default();
         reserve(message.len() + tally.decoded_bytes)?;
         Text::build(reserve, |text| {

@@ -1,4 +1,8 @@
 //! What one call, and one connection, have taken from the budget.
+//!
+//! A call takes memory in one of two ways. A `Grant` lasts until it is dropped, and can be attached to the
+//! bytes of a response. What a call *holds* has no handle, and lasts until the call is answered, when its
+//! account is *settled*. Either fails if the bytes do not fit, unless they are *forced*.
 
 use super::room::{Awaited, Prospect};
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
@@ -45,7 +49,8 @@ struct Origin {
     tenant: Mutex<Tenant>,
     /// How many of the open calls are watches.
     watches: AtomicUsize,
-    /// While there are any: how often the connection's task has had a turn, and what wakes it.
+    /// While it has watches: how often the connection's task has run, and what wakes it. A `Stall` tells from
+    /// this whether a watch waits for its client or for this node.
     turns: Mutex<(usize, Option<Waker>)>,
 }
 
@@ -178,7 +183,8 @@ struct CallState {
     patience: Duration,
     /// The last refusal, if there may be room for it later.
     awaited: Option<Awaited>,
-    /// Whether its wait for the memory of a request that has yet to arrive has become urgent.
+    /// Whether it waits for the memory of a request that has yet to arrive, and has done so for long enough
+    /// to be urgent (see `room`).
     is_arrival_urgent: bool,
     /// Whether the caller has no permission to write, or has yet to log in.
     is_read_only: bool,
@@ -210,7 +216,8 @@ impl Call {
         ]
     }
 
-    /// Changes the size of one thing that the call holds.
+    /// Changes the size of one thing that the call holds. `sizes` has the old size and the new one, and a
+    /// size up to the class's `free_bytes` counts as 0.
     fn resize(
         &self,
         state: &mut CallState,
@@ -221,8 +228,8 @@ impl Call {
         let [old, new] = sizes.map(|bytes| if bytes > class.free_bytes() { bytes } else { 0 });
         let budget = &self.origin.budget;
         if new > old {
-            // The operations of a batch run concurrently. Replies beyond the margin could not be converted to
-            // text anyway.
+            // The operations of a JSON batch run concurrently, so its other replies count like those of other
+            // calls, which leaves the margin free. Replies beyond that could not be converted to text anyway.
             let is_concurrent = claim == Claim::Reply && state.responds_with_text;
             let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
             let holders = self.holders(state.tenant, class);
@@ -250,7 +257,7 @@ impl Call {
         if new.abs_diff(old) >= TRIM_BYTES_MIN {
             allocator::trim_before(budget.held());
         } else if new > old {
-            // A busy thread never parks.
+            // A thread otherwise returns free memory when it goes idle, which a busy one never does.
             allocator::trim();
         }
         Ok(())
@@ -401,13 +408,13 @@ impl Account {
         }
     }
 
-    /// Declares that the node requires a login, which the call lacks so far. Nothing is lost for its sake
-    /// until it has a user.
+    /// Declares that the node requires a login, which the call lacks so far. Until it has a user, no history
+    /// is discarded and no slow watch is ended to make room for it.
     pub fn expect_login(&self) {
         self.0.state.lock().is_read_only = true;
     }
 
-    /// Declares that the call writes nothing, so that nothing is lost for its sake.
+    /// Declares that the call writes nothing, so no history is discarded and no slow watch is ended for it.
     pub fn expect_read(&self) {
         self.0.state.lock().only_reads = true;
     }
@@ -464,7 +471,8 @@ impl Account {
         self.0.state.lock().awaited.take()
     }
 
-    /// Whether these bytes would be refused although room is being made for them, which then continues.
+    /// Tries to take the awaited bytes, and returns them at once. Returns whether they were refused while
+    /// room is still being made. The refusal prolongs the shortage.
     pub(super) fn lacks_room(&self, awaited: Awaited, is_urgent: bool) -> bool {
         let Awaited { class, bytes, is_arriving, .. } = awaited;
         self.0.state.lock().is_arrival_urgent = is_urgent && is_arriving;
@@ -652,11 +660,11 @@ impl Grant {
         self.set(bytes, Claim::Shared)
     }
 
-    /// Like [`Grant::resize`], for a request that has yet to arrive, and for which no history is discarded so
-    /// far.
+    /// Like [`Grant::resize`], for a request that has yet to arrive. No history is discarded for it, because
+    /// it may never come.
     ///
-    /// If history would have to give way to `bytes`, it takes only the `buffer_bytes` that receive the
-    /// request.
+    /// If history would have to give way to `bytes`, or the wait for them has become urgent, it takes only
+    /// the `buffer_bytes` that receive the request.
     pub fn resize_ahead(&mut self, bytes: usize, buffer_bytes: usize) -> Result<(), Diagnostic> {
         let claim = |is_urgent| Claim::Patient { is_urgent, is_arriving: true };
         let Err(report) = self.set(bytes, claim(false)) else { return Ok(()) };

@@ -1,7 +1,8 @@
 //! Makes room for a call that lacks memory only because history or watches hold it.
 //!
 //! Such a refusal starts a shortage, in which the core trims its history and [stalled watches](super::stall)
-//! end. A call that can wait tries again meanwhile, and any other finds the room when its client retries.
+//! end. A call that can wait tries again meanwhile, and any other finds the room when its client retries. A
+//! request that has waited until the stalled watches should have ended is *urgent*.
 //!
 //! Invariants:
 //! 1. Nothing gives way to a call that would not fit anyway.
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 const SHORTAGE_TIME: Duration = Duration::from_secs(2);
 /// An urgent shortage ends soon after its request has got the memory.
 const URGENCY_TIME: Duration = Duration::from_millis(100);
-/// A request asks for a multiple of this fraction of the history.
+/// The history that is discarded for a request is rounded up to a multiple of this fraction of all history.
 const HISTORY_STEPS: usize = 8;
 
 /// Whether a demand that was refused can be met later.
@@ -43,9 +44,11 @@ pub(super) struct Awaited {
 /// What has to give way, and until when.
 #[derive(Debug, Default)]
 pub(super) struct Shortage {
-    /// The most history that may stay.
+    /// The most history that may stay, and until when that holds.
     history_bytes_max: Option<(usize, Instant)>,
+    /// Until then, the watches end whose clients have read nothing for a while.
     stalled_watches_until: Option<Instant>,
+    /// Until then, the watches whose clients are merely slow end too.
     slow_watches_until: Option<Instant>,
 }
 
@@ -67,7 +70,7 @@ impl Shortage {
 impl Budget {
     /// Starts or extends a shortage for a demand that was refused, if that can make it fit.
     ///
-    /// A request is urgent when the stalled watches have had their time to end, and it still does not fit.
+    /// It frees as little as it can: stalled watches first, then history, and last the slow watches.
     #[cold]
     pub(super) fn make_room(&self, holdings: &Holdings, demand: Demand) -> Prospect {
         let is_urgent = matches!(demand.claim, Claim::Patient { is_urgent: true, .. });
@@ -75,6 +78,8 @@ impl Budget {
         let may_be_write = demand.class == Class::Requests && !demand.is_read_only;
         let history_bytes = if may_be_write { self.core.lock().history_bytes } else { 0 };
         let watch_bytes = self.watch_bytes.load(Ordering::Relaxed);
+        // The least history that must go, if so many bytes of watches and of other calls' messages were gone
+        // too. `None` if even all of it would not do.
         let history_needed = |watch_bytes, message_bytes| {
             let fits = |history_bytes: &usize| {
                 let freed = Freed { history_bytes: *history_bytes, watch_bytes, message_bytes };
@@ -83,8 +88,9 @@ impl Budget {
             (0..=HISTORY_STEPS).map(|step| history_bytes * step / HISTORY_STEPS).find(fits)
         };
         let Some(beside_others_bytes) = history_needed(watch_bytes, 0) else { return Prospect::None };
-        // The other calls may be reads, or may have stalled. Each trim for their sake would admit more of
-        // them. But they must not keep a write out, so an urgent request no longer expects them to end.
+        // At first, history is discarded only as if the other calls had ended. They may be reads, or may have
+        // stalled, and each trim for their sake would admit more of them. But they must not keep a write out,
+        // so an urgent request no longer expects them to end.
         let watch_response_bytes = watch_bytes.saturating_sub(self.held_by(Class::Events));
         let others_bytes = (self.held_by(Class::Requests) + self.held_by(Class::Responses))
             .saturating_sub(demand.call_bytes + watch_response_bytes);
@@ -98,6 +104,7 @@ impl Budget {
         }
         let (shortage, now) = (&mut *self.shortage.lock(), Instant::now());
         shortage.stalled_watches_until = Some(now + SHORTAGE_TIME);
+        // The watches that remain are not stalled. They end only if history cannot make the room instead.
         if may_be_write && is_urgent {
             match history_needed(0, 0) {
                 Some(bytes @ 1..) if !is_arriving => needed_bytes = bytes,

@@ -1,8 +1,11 @@
-//! The queues in which calls wait for a slot.
+//! The queues in which calls wait for a *slot*, which is the permission to do one piece of a kind of `Work`.
+//!
+//! A call first takes one of its tenant's slots, and then one of the node's. Those are half *shared* and half
+//! *reserved*, and the call waits in both queues for whichever comes first.
 //!
 //! Invariants:
-//! 1. Half of a node's slots go only to tenants that have none of that half. So tenants that are noisy, or
-//!    whose collections lack a quorum, leave a slot for the others.
+//! 1. A tenant has at most one reserved slot. So tenants that are noisy, or whose collections lack a quorum,
+//!    leave a slot for the others.
 //! 2. Stale reads have slots of their own, because linearizable ones keep theirs until their deadline if a
 //!    quorum is missing.
 
@@ -23,9 +26,9 @@ pub struct Slot {
 enum Queue {
     /// All slots of a tenant.
     Own(Tenant),
-    /// Its right to one of the reserved slots.
+    /// A tenant's right to one reserved slot.
     First(Tenant),
-    /// A user's share of those.
+    /// A user's share of the reserved slots, which is half of them.
     User(u64),
     Reserved,
     Shared,

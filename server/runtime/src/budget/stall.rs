@@ -19,13 +19,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// have to wait.
 const WATCHES_DIVISOR: usize = 4;
 
-/// The time during which a client takes nothing of what a watch sends. It is counted in checks, which a busy
-/// node makes later.
+/// The time during which a client takes nothing of what a watch sends. It adds up the intervals of the checks
+/// that were made, so it passes more slowly on a busy node (invariant 3).
 #[derive(Debug)]
 pub struct Stall {
     idle_for: Duration,
     check: Pin<Box<Sleep>>,
-    /// The turns of the stream's connection at the last check.
+    /// How often the task of the stream's connection had run at the last check.
     turns: Option<usize>,
 }
 

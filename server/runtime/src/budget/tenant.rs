@@ -18,7 +18,8 @@ pub struct Tenant {
     pub(crate) key_space: u64,
 }
 
-/// Large requests that are still arriving, and may be for any keys.
+/// Stands for the keys of large requests that are still arriving. The values are ordered, so that `max` keeps
+/// the most specific: this one, then plain keys, then any collection.
 pub(super) const UPLOADS: u64 = 1;
 pub(super) const PLAIN_KEYS: u64 = 2;
 

@@ -64,6 +64,7 @@ impl RequestAdmission {
     /// Ready if this connection may submit now. Otherwise it is queued and woken later.
     pub(super) fn poll_admit(&mut self, now: Time, ticket: &mut AdmissionTicket, waker: &Waker) -> Poll<()> {
         let has_budget = is_within_budget(self.admitted, now.since(self.since));
+        // A connection may also go on if this iteration has admitted it before.
         let is_woken =
             |last| ticket.iteration == Some(self.iteration) || ticket.number.is_some_and(|n| n <= last);
         if has_budget && (ticket.has_priority || self.woken_up_to.is_none_or(is_woken)) {
@@ -98,6 +99,8 @@ impl RequestAdmission {
     /// Wakes the head of the queue. If true, another iteration must follow even if nothing is submitted.
     #[must_use]
     pub(super) fn end_iteration(&mut self) -> bool {
+        // Invariant 2: it wakes twice as many as this iteration had room for. While the budget is not spent,
+        // that number keeps doubling.
         let fitting = if core::mem::take(&mut self.is_spent) { self.admitted } else { self.wakes_max };
         self.wakes_max = (2 * fitting).clamp(2, REQUESTS_PER_ITERATION_MAX);
         (self.iteration, self.admitted, self.woken_up_to) = (self.iteration + 1, 0, None);

@@ -101,6 +101,7 @@ async fn forward_batches(
         for (callback, submission) in requests {
             backlog.wait_for_room().await;
             core.wait_for_admission(&mut ticket).await;
+            // `submit` uses the cached time, which this refreshes.
             core.now();
             event_loop.submit(submission, ReplyHandler::IoThread(thread, callback));
         }

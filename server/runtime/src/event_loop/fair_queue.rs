@@ -8,7 +8,8 @@
 //! 1. A tenant that is alone is never delayed.
 //! 2. A tenant's operations start in the order of their arrival, and tenants that wait take turns.
 //! 3. A tenant that shares the node starts operations only while it has less than half of the places in the
-//!    core that the others leave. The same rule bounds its queue, whose bytes count to the calls' accounts.
+//!    core that the others leave, which means fewer than are free. The core has `operations_max` places. The
+//!    same rule bounds its queue, whose bytes count to the calls' accounts.
 //! 4. Operations that are stuck, as in a partition without a quorum, stop counting towards the window after
 //!    two periods.
 
@@ -35,7 +36,8 @@ struct Waiting<T> {
 #[derive(Debug)]
 struct TenantState<T> {
     in_flight: usize,
-    /// Those of them that started in the current period and in the one before.
+    /// Those of them that started in the current period, and those of the period before. Only these count
+    /// towards the window.
     recent: [usize; 2],
     window: Window,
     waiting: VecDeque<Waiting<T>>,
