@@ -1,7 +1,8 @@
 //! Finding and binding the addresses of a node.
 //!
 //! An overlay network may come up after the node: WireGuard at boot, or Weave in a container that already
-//! runs. So the node waits for a configured address, and revises an automatic one until it first serves.
+//! runs. So the node waits for a configured address, and revises an automatic one until it first serves. With
+//! `--listen auto`, that is the address from which the machine's routes reach a join address.
 
 use crate::run_error::RunError;
 use crate::seeds::resolve;
@@ -23,14 +24,16 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Sockets {
     /// For other nodes.
     pub(crate) overlay: TcpListener,
+    /// The address to which `overlay` is bound. With `--advertise`, it differs from `addr`.
     pub(crate) bound: SocketAddr,
     /// The join address whose route has selected `bound`, with `--listen auto`.
     pub(crate) selected_by: Option<SocketAddr>,
-    /// Where other nodes reach it.
+    /// Where other nodes reach this node.
     pub(crate) addr: SocketAddr,
     pub(crate) clients: TcpListener,
+    /// The address to which `clients` is bound, which may be a wildcard.
     pub(crate) clients_bound: SocketAddr,
-    /// Where clients reach it.
+    /// Where clients reach this node.
     pub(crate) client_addr: SocketAddr,
     /// Additional client ports for etcd clients, each with the key space that it is bound to.
     pub(crate) etcd: Vec<(TcpListener, Option<String>)>,

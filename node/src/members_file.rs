@@ -1,5 +1,9 @@
 //! Keeps a memory-only node's members file, from which its next process learns that it was in a ring.
 //!
+//! A restarted memory-only node has forgotten its ring, and could create a second one. With the file, it
+//! first asks the members that it knew. `load_into` reads the file at the start, `follow` keeps it current,
+//! and `finish` writes it a last time.
+//!
 //! Invariants:
 //! 1. A file that cannot be read or written never stops a node.
 //! 2. A node that is cut off forgets no member. One that is alone, or stops with all others, leaves no file.
@@ -33,7 +37,7 @@ const MEMBERS_MAX: usize = 8;
 const TIMEOUT_AFTER_LEAVING: Duration = Duration::from_secs(30);
 /// The least time between two updates.
 const UPDATE_PAUSE: Duration = Duration::from_millis(100);
-/// No event says that a missing member has come to count as gone.
+/// How often the members are checked while one is missing, because no event says when it counts as gone.
 const MISSING_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Where a process keeps its members file.
@@ -53,7 +57,8 @@ impl MembersPlace {
         }
         let variable = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let (state, prefix) = match variable("XDG_STATE_HOME") {
-            // The image sets this, and a restarted container has a new namespace.
+            // The container image sets this. The name has no network namespace here, because a restarted
+            // container gets a new one.
             Some(state) => (state, "members".to_owned()),
             // Nodes in different namespaces can have the same address and the same home.
             None => (
@@ -86,6 +91,7 @@ pub(crate) struct MembersFile {
 struct State {
     /// What this process last tried to write.
     record: Option<Record>,
+    /// Whether that write has failed. It is then tried again, and the failure is not logged again.
     has_failed: bool,
 }
 
@@ -121,7 +127,8 @@ impl MembersFile {
         }
     }
 
-    /// Updates the file for the last time, after the node's handover.
+    /// Updates the file for the last time, after the node's handover. `has_left` says that it went in good
+    /// order.
     pub(crate) async fn finish(&self, handle: &NodeHandle, has_left: bool) {
         if let Some((status, views)) = look(handle).await {
             self.update(&status, &views, has_left).await;
@@ -133,7 +140,9 @@ impl MembersFile {
         self.write(&mut *self.state.lock().await, vec![member], false).await;
     }
 
+    /// Writes the members that the next process should ask, the live ones first.
     async fn update(&self, status: &NodeStatus, views: &[MemberView], has_left: bool) {
+        // The file names a member of the older ring (`yield_to`), and must keep doing so.
         if matches!(status.availability.closure, Some(Closure::Yielded { .. })) {
             return;
         }
@@ -155,7 +164,7 @@ impl MembersFile {
         let known = views.iter().filter(|view| !is_out(view) && is_current(view));
         let mut ranked: Vec<_> = known.map(|view| (!view.condition.is_live(), view.info.node)).collect();
         if !has_quorum {
-            // The member table forgets the dead after an hour.
+            // The member table forgets the dead after an hour, but the file keeps them (invariant 2).
             let expired =
                 before.iter().filter(|member| views.iter().all(|view| view.info.node.id != member.id));
             ranked.extend(expired.map(|member| (true, *member)));
@@ -190,6 +199,7 @@ async fn look(handle: &NodeHandle) -> Option<(Box<NodeStatus>, Vec<MemberView>)>
     }
 }
 
+/// Writes the file, or removes it if the record has no members.
 fn store(path: &Path, record: &Record) -> io::Result<()> {
     if record.members.is_empty() {
         return if path.exists() { fs::remove_file(path) } else { Ok(()) };

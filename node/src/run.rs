@@ -1,8 +1,14 @@
 //! The lifecycle of a node process: start-up, supervision and shutdown.
 //!
+//! `NodeProcess::start` opens the data directory and the ports, and starts the event loop and the background
+//! tasks. `supervise` then waits for whatever ends the node: a signal, a fatal error, or a reason to *start
+//! over*. To start over is to run a new node in the same process, for example in another ring or with another
+//! id.
+//!
 //! Invariants:
 //! 1. The node does not contact a ring before both ports are bound.
-//! 2. The first signal exits with 0 within ten seconds, after a handover. The second exits at once.
+//! 2. The first signal exits after a handover, within ten seconds unless a partition needs the node for
+//!    longer. The second exits at once.
 //! 3. A node with join addresses never creates a ring merely because none of them resolved.
 //! 4. A failed write or sync ends the process with an error.
 
@@ -100,15 +106,18 @@ struct NodeProcess {
     peers: Arc<Peers>,
     events: mpsc::Receiver<Event>,
     feed: EventFeed,
+    /// Cancelled to close the client ports.
     shutdown: CancellationToken,
+    /// Sends clients elsewhere before the node stops.
     drain: Drain,
+    /// Whether the node is in a ring.
     joined: watch::Sender<bool>,
     /// The ring of a node that is in its level wait, and has yet to announce that it serves.
     waiting_in: Option<RingId>,
     lookup: Arc<Lookup>,
     /// What `--backup-to` held when the node started.
     former_backups: FormerBackups,
-    /// What the join addresses last answered.
+    /// Why the node has not joined or does not serve yet, if a refusal or an event of the core has told it.
     denied: Option<String>,
     /// Where `status` and `/readyz` read what the node waits for.
     join_obstacle: watch::Sender<Option<String>>,
@@ -130,6 +139,7 @@ struct NodeProcess {
     readdressed: JoinSet<Option<IpAddr>>,
     /// Background tasks. Dropping the set aborts them.
     tasks: JoinSet<()>,
+    /// The tasks of the client ports. Each ends when its port has closed.
     clients: JoinSet<()>,
 }
 
@@ -165,13 +175,15 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
     setup.settings.core.closure = standby_site::first_closure(dir.as_ref(), &setup.settings);
     setup.settings.core.yielded_to = dir.as_ref().and_then(yield_file::read);
     let loaded = load::load(dir.clone(), setup, &sockets).await?;
-    // Earlier releases ignore the record only beside a log.
+    // The safeguards are files of their own. Earlier releases ignore unknown files only in a directory that
+    // has a WAL, so none is written without one.
     if let Some(dir) = dir.as_ref().filter(|_| loaded.wal.is_some()) {
         if !loaded.is_restored {
             standby_site::note_new_node(dir, &setup.settings)?;
         }
         safeguards::remember(dir, &setup.settings);
     }
+    // A node that cannot use its directory asks the members that it still finds there, and creates no ring.
     if let Some(repair) = &loaded.repair {
         (setup.settings.join, setup.settings.create) = (repair.join_hosts(&setup.settings.join), false);
     }
@@ -216,6 +228,7 @@ impl NodeProcess {
         let internal = RunError::internal;
         let server =
             ClientServer::new(handle.clone(), info, PROTOCOLS, shutdown.clone()).map_err(internal)?;
+        // Only a node that joins revises its automatic address. `first_read` completes when it first serves.
         let seed = sockets.selected_by.filter(|_| mode != StartMode::Create);
         let readdressed = seed.map(|seed| better_address(sockets.bound.ip(), seed, server.first_read()));
         let opened = gate::open(mode == StartMode::Create, server.first_read(), &shutdown);
@@ -283,6 +296,7 @@ impl NodeProcess {
 
     async fn supervise(mut self, mut signals: StopSignals) -> Result<RunOutcome, RunError> {
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
+        // The gateway that stands in for a damaged directory (`repair`) waits for its ring without a limit.
         let join_timeout = self.setup.settings.join_timeout.filter(|_| self.mode != StartMode::JoinOnly);
         let mut join_deadline = Instant::now() + join_timeout.unwrap_or_default();
         loop {
@@ -301,6 +315,7 @@ impl NodeProcess {
                 event = self.events.recv() => {
                     let Some(event) = event else { return Err(RunError::Internal { cause: self.running.ended().await }) };
                     self.on_event(event)?;
+                    // The node has abandoned an empty ring, and gets the full time to join another.
                     if is_joined && !*self.joined.borrow() {
                         join_deadline = Instant::now() + join_timeout.unwrap_or_default();
                     }
@@ -336,6 +351,7 @@ impl NodeProcess {
         self.join_obstacle.send_replace(self.denied.clone().or_else(silent));
     }
 
+    /// The error of a node that has found no ring in time, with the most specific reasons that are known.
     fn join_timeout(&self, waited: Duration) -> RunError {
         let mut reasons: Vec<String> = self.lookup.failures.lock().clone();
         if !reasons.is_empty() && reasons.len() >= self.setup.settings.join.len() {
@@ -361,8 +377,8 @@ async fn wal_failure(threads: &mut Option<WalThreads>) -> RunError {
     threads.ended().await.map_or_else(|| RunError::internal("the WAL's threads ended"), RunError::from)
 }
 
-/// A memory-only node may have forgotten a ring on other machines. Alone, it cannot measure how far away they
-/// are.
+/// Lengthens the probation of a memory-only node that may have forgotten a ring on other machines. Alone, it
+/// cannot measure how far away they are.
 fn extend_probation(settings: &mut Settings, own: SocketAddr) {
     // A container that is given no address at all is taken to be alone, and its clients should not wait.
     let expects_peers = !settings.join.is_empty() || matches!(settings.listen, Listen::Addr(_));

@@ -1,4 +1,6 @@
-//! Seed hosts (`--join`): resolved at start-up, and again periodically.
+//! Resolves the seed hosts (`--join`), starts the core with their addresses, and resolves them again
+//! periodically. A name is looked up far more often while its node is missing from the ring, because that
+//! node may return at another address.
 
 use crate::test_hooks;
 use config::Host;
@@ -161,7 +163,8 @@ pub(crate) async fn start_and_resolve(
                 info!(addresses = ?seeds, "join addresses");
                 known.clone_from(&seeds);
             }
-            // The core must never see an incomplete list without the flag.
+            // The flag says that a name has not resolved. The core must never see an incomplete list without
+            // it, so the flag is set before the list is sent, and cleared after.
             let flag = Request::SeedsUnresolved(is_unresolved);
             let list = if is_started { Request::Seeds(seeds) } else { start.request(seeds) };
             for request in if is_unresolved { [flag, list] } else { [list, flag] } {
@@ -217,6 +220,7 @@ impl SeedMembership {
     }
 }
 
+/// Keeps the errors of the latest lookup, and logs those that are new.
 fn record_failures(failures: &Mutex<Vec<String>>, failed: Vec<String>) {
     let mut last = failures.lock();
     for f in failed.iter().filter(|f| !last.contains(f)) {

@@ -33,8 +33,8 @@ async fn flush_log(log: WorkerGuard) {
 const FILES_MIN: u64 = 32;
 /// Address space that the allocator and the minimum number of threads reserve, used or not.
 const ADDRESS_SPACE_BYTES_MIN: u64 = 500 << 20;
-/// What each IO thread adds to these two. It opens four files, which may be half of those that are kept from
-/// clients.
+/// What each IO thread adds to these two. A thread opens four files, which may be only half of the files that
+/// are not available to clients.
 const IO_THREAD_FILES: u64 = 16;
 const IO_THREAD_ADDRESS_SPACE_BYTES: u64 = 128 << 20;
 
@@ -72,8 +72,8 @@ fn raise_and_check_limits(io_threads: u64) -> Result<(), Diagnostic> {
     Ok(())
 }
 
-/// Runs the server until a stop is requested. Does not return after a clean end: the process exits at once,
-/// without waiting for tasks that are left.
+/// Runs the server until it stops, without waiting for tasks that are left. A node that starts over gets a
+/// new runtime. If a stop ends with an exit code other than 0, this exits the process instead of returning.
 pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     raise_and_check_limits(u64::try_from(settings.io_threads).unwrap_or(0))?;
     let (log, written) = logging::init(LogFormat::Auto, &settings.log).map_err(|e| {

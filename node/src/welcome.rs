@@ -77,6 +77,7 @@ fn screen(f: &WelcomeInfo) -> String {
         Some(hosts) => format!("is a member of the ring that it joined through {hosts}"),
         None => format!("is running: a new ring of one node, replication factor {}", f.replication_factor),
     };
+    // The address that the screen suggests for a second node.
     let other = match f.overlay.ip() {
         // IPv6 has only one loopback address, so use other ports.
         IpAddr::V6(ip) if ip.is_loopback() => {

@@ -25,7 +25,7 @@ pub(crate) fn deserialize<'de, C: Deserialize<'de>, D: Deserializer<'de>>(
     from.deserialize_seq(EntriesVisitor(PhantomData))
 }
 
-/// Serde's own decoder of an `Arc` allocates a `Box` first.
+/// An entry that is decoded straight into an `Arc`. Serde's own decoder of an `Arc` allocates a `Box` first.
 struct SharedEntry<C>(Arc<Entry<C>>);
 
 impl<'de, C: Deserialize<'de>> Deserialize<'de> for SharedEntry<C> {

@@ -35,8 +35,8 @@ pub(crate) struct Log<C> {
     entries: VecDeque<AcceptedEntry<C>>,
     /// The memory that the commands of the entries own.
     payload_bytes: usize,
-    /// The lowest index that has changed since [`Log::mark_written`], or `Index::MAX`. `None` if the log is
-    /// never written.
+    /// The lowest index that has changed since [`Log::mark_written`], or `Index::MAX` if none has. `None` if
+    /// the log is never written, as on a memory-only node.
     changed_from: Option<Index>,
 }
 
@@ -151,7 +151,7 @@ impl<C: Payload> Log<C> {
     }
 
     /// Drops the entries up to and including `index`, except those that are still to be written. It stops
-    /// after `commands_max` commands.
+    /// after `commands_max` commands, of which an entry of a shared log has one for each part.
     pub(crate) fn truncate_prefix(&mut self, index: Index, mut commands_max: usize) {
         let index = self.changed_from.map_or(index, |from| index.min(from - 1));
         while self.truncated < index

@@ -141,6 +141,7 @@ impl ProcessState {
 
     /// Called before a local replica promises a ballot that supersedes one of `leader`.
     pub(crate) fn bump_promise_count(&mut self, leader: NodeId) {
+        // `ANY` is the node of the default ballot, so nothing was promised before.
         if leader != NodeId::ANY {
             *self.promise_counts.entry(leader).or_default() += 1;
         }

@@ -2,6 +2,9 @@
 //!
 //! Elsewhere in this crate, *learner* means a non-voting future member, as in etcd.
 //!
+//! This file has the state, and passes each message to the submodule of its role. A partition's log that has
+//! joined a shared log has a `mirror` instead, and takes no part in elections or votes.
+//!
 //! Invariants:
 //! 1. At most one entry is decided for each index.
 //! 2. Only members vote. A replica is a member only once it has all entries up to the one that added it.
@@ -129,7 +132,7 @@ pub struct LogSnapshot {
     pub index: Index,
     /// The membership at that index.
     pub members: Membership,
-    /// The ballot of the last `NewLeader` entry up to that index.
+    /// The ballot of the last `NewLeader` entry up to that index, or `Ballot::SHARED` if the log is joined.
     pub led_by: Ballot,
 }
 
@@ -170,10 +173,12 @@ pub struct Replica<C> {
     members: Membership,
     /// Members that the last reconfiguration removed and that are still being notified of it.
     removed: Vec<NodeRef>,
+    /// For how many ticks they have been notified.
     removal_notice_ticks: u32,
     /// Future members, for which the log is retained.
     learners: Vec<Learner>,
-    /// The ballot of the last decided [`EntryPayload::NewLeader`].
+    /// The ballot whose entries take effect after `chosen`: usually that of the last decided
+    /// [`EntryPayload::NewLeader`]. See `led_by_after`.
     led_by: Ballot,
     promised: Ballot,
     /// The highest round seen. The next election uses a higher one.
@@ -185,7 +190,7 @@ pub struct Replica<C> {
     has_gap: bool,
     /// The last index delivered to the state machine.
     delivered: Index,
-    /// The ballot of the last delivered [`EntryPayload::NewLeader`].
+    /// The same as `led_by`, for the entries after `delivered`.
     delivered_led_by: Ballot,
     /// Every member knows that the entries up to this index are decided.
     chosen_by_all: Index,
@@ -195,7 +200,7 @@ pub struct Replica<C> {
     role: Role<C>,
     /// Set while a shared log decides the entries. The role is then that of a follower.
     mirror: Option<Mirror>,
-    /// `None` on a memory-only node.
+    /// What has been handed to the disk. `None` on a memory-only node.
     written: Option<Box<Written>>,
     /// The first invariant that a message has violated.
     violation: Option<&'static str>,
@@ -399,7 +404,7 @@ impl<C: Payload> Replica<C> {
         if !matches!(body, PaxosBody::Synced { .. })
             && let Some(written) = &mut self.written
         {
-            // The reply may report the decided index.
+            // The reply may report the decided index, which then has to be on disk first.
             written.may_defer_decisions = false;
         }
         match body {
@@ -425,6 +430,7 @@ impl<C: Payload> Replica<C> {
             PaxosBody::Prepare { .. } | PaxosBody::Accept { .. } | PaxosBody::TransferLeadership
                 if !is_same_membership =>
             {
+                // One of the two replicas has missed a change of members, and has to catch up with the other.
                 if membership > self.members.index {
                     self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
                 } else {
@@ -489,7 +495,8 @@ impl<C: Payload> Replica<C> {
     }
 
     /// Whether the members for which `has` holds are a majority, or are all that remain while fewer than a
-    /// majority are proved dead.
+    /// majority are proved dead. The dead cannot have decided anything alone, so some survivor has every
+    /// decided entry. For example, one of two members is a quorum once the other is proved dead.
     pub fn has_quorum(&self, process: &ProcessState, has: impl Fn(NodeId) -> bool) -> bool {
         let quorum = self.members.quorum();
         let (mut votes, mut dead, mut missing) = (0, 0, 0);
@@ -544,8 +551,9 @@ fn led_by_after<C>(entry: &Entry<C>, led_by: Ballot) -> Ballot {
         EntryPayload::Join if entry.created_by == led_by => Ballot::SHARED,
         // A release. The log has had no leader of its own since.
         EntryPayload::Reconfigure(_) if entry.created_by == Ballot::SHARED => Ballot::default(),
-        // An election has put this entry in the place of one of `led_by`, on whose effects its later ones may
-        // rest.
+        // An election has put another leader's entry in the place of one that `led_by` has proposed. The
+        // later entries of `led_by` may rest on the lost one, so none takes effect until the next
+        // `NewLeader`.
         EntryPayload::Shared(_) if entry.created_by != led_by => Ballot::default(),
         EntryPayload::Join
         | EntryPayload::Reconfigure(_)

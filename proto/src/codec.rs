@@ -12,7 +12,9 @@ use prost::{EncodeError, Message};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+/// The initial size of a call's buffers.
 const BUFFER_BYTES: usize = 512;
+/// A stream hands its encoded messages to the connection once they take this much.
 const YIELD_BYTES: usize = 32 << 10;
 
 /// A message that the codec can encode, either typed or type-erased.

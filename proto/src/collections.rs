@@ -62,11 +62,13 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError>
         Err(_) => return Err(WireError::NoKind("Shows")),
     };
     let mut span = span_from_wire(range.span)?;
+    // `after` is the last key of the previous page, so the span is cut to the keys that follow it.
     if range.reverse && !range.after.is_empty() {
         span.end_before(&key(&range.after));
     } else if !range.after.is_empty() {
         let next = key(&range.after).successor();
         if next > span.from {
+            // The span's only key was already returned. Moving `from` alone would name another key.
             if span.until == RangeEnd::SingleKey {
                 span.until = RangeEnd::Before(span.from.clone());
             }
@@ -81,6 +83,7 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError>
         projection,
         ..RangeQuery::of(span)
     };
+    // `created_until` asks for the keys that were created up to that revision, newest first. 0 means unset.
     if range.created_until == 0 {
         return Ok(query);
     } else if range.reverse || !range.after.is_empty() {

@@ -34,6 +34,7 @@ pub fn event_to_wire(partition: PartitionId, event: &Event, form: ValueForm) -> 
         Cause::Expiry => (WireCause::Expiry, String::new()),
         Cause::TtlChange => (WireCause::Ttl, String::new()),
         Cause::Transaction(Some(tx)) => (WireCause::Write, tx.to_string()),
+        // A transaction without an id is identified by its log entry.
         Cause::Transaction(None) => (WireCause::Write, format!("{partition}/{}", event.index)),
         Cause::Write | Cause::CollectionChanged | Cause::CollectionDeleted => {
             (WireCause::Write, String::new())

@@ -1,5 +1,8 @@
 //! The messages of `kvnode.v1.Calls`, read and written in place.
 //!
+//! That service carries many calls over one stream. A `CallsRequest` has several calls, and a `CallsResponse`
+//! has their results, each with the number of its call.
+//!
 //! The generated types would allocate for each call, and need each request and response in a buffer of its
 //! own.
 //!
@@ -135,8 +138,8 @@ fn last_field(mut start: &[u8], tag: u32, missing_bytes: usize) -> Option<&[u8]>
     (is_named && take_length(&mut start)? == start.len().checked_add(missing_bytes)?).then_some(start)
 }
 
-/// Reads the only call from the start of a `CallsRequest`. Its request lacks the `missing_bytes` that the
-/// message lacks.
+/// Reads the only call of a long `CallsRequest`, of which only the `start` has arrived. The call's request is
+/// its last field, and so lacks the `missing_bytes` that are still to come.
 pub fn incomplete_call(start: &[u8], missing_bytes: usize) -> Result<Call<'_>, Malformed> {
     let (mut call, mut rest) = (Call::default(), last_field(start, CALLS, missing_bytes).ok_or(Malformed)?);
     loop {
@@ -215,6 +218,7 @@ pub fn put_call_head(buffer: &mut Vec<u8>, method: &str, request_bytes: usize) {
 /// Adds a result to a `CallsResponse`. Its response, or the part of it, must follow.
 #[inline]
 pub fn put_result_head(buffer: &mut Vec<u8>, number: u64, response_bytes: usize, has_more: bool) {
+    // `has_more` takes two bytes if it is set: its tag and its value.
     let number_bytes = prost::encoding::uint64::encoded_len(NUMBER, &number);
     put_length(buffer, RESULTS, number_bytes + 2 * usize::from(has_more) + field_bytes(response_bytes));
     put_number(buffer, NUMBER, number);

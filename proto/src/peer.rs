@@ -101,7 +101,7 @@ impl Flavor for BufferSink<'_> {
     }
 }
 
-/// Starts a frame with the sender's ring ID.
+/// Starts a frame with the sender's ring ID, or with 0 if it is in no ring.
 pub fn put_ring(frame: &mut BytesMut, ring: Option<RingId>) {
     frame.put_u64_le(ring.map_or(0, |r| r.0));
 }
@@ -109,6 +109,7 @@ pub fn put_ring(frame: &mut BytesMut, ring: Option<RingId>) {
 /// Appends one message to a frame, with its trace context if it has one.
 pub fn put_traced_message(frame: &mut BytesMut, message: &Message, trace: Option<Trace>) {
     let begin = frame.len();
+    // The length is filled in below. The kind is 1 for a traced message, and otherwise 0.
     frame.extend_from_slice(&[0, 0, 0, 0, u8::from(trace.is_some())]);
     if let Some(t) = trace {
         t.id.iter().for_each(|half| frame.put_u64_le(*half));

@@ -1,4 +1,4 @@
-//! Measures a protobuf request before it is decoded.
+//! Measures a protobuf request before it is decoded. That *scan* has nothing to do with a scan of keys.
 //!
 //! An empty element of a repeated field is two bytes on the wire and over a hundred in memory, so the length
 //! of a request does not bound what decoding it allocates. The scan walks the wire bytes with the schema from
@@ -255,6 +255,7 @@ impl Schema {
             let Some(field) = field else { continue };
             let is_first = core::mem::replace(&mut previous, number) != number;
             let element_bytes = if is_first { field.cost.first_bytes } else { field.cost.next_bytes };
+            // Each byte of a packed field may be a number of its own.
             let elements = if field.is_number { before - rest.len() } else { 1 };
             tally.decoded_bytes = tally.decoded_bytes.saturating_add(elements.saturating_mul(element_bytes));
             match field.counter {

@@ -53,7 +53,8 @@ impl Examination {
         }
     }
 
-    /// Where the next listing begins, if the examination is under way.
+    /// Where the next listing begins, if the examination is under way. The inner `None` is the start of the
+    /// state.
     pub(super) fn next_cursor(&self) -> Option<&Option<Box<DigestCursor>>> {
         // The hashes are still being compared.
         if self.listers.is_empty() {
@@ -62,6 +63,7 @@ impl Examination {
         self.slices.front().map(|slice| &slice.from)
     }
 
+    /// Ends the examination, and marks its list of items as incomplete.
     pub(super) fn give_up(&mut self) {
         self.slices.clear();
         self.has_gaps = true;

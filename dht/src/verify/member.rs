@@ -82,8 +82,8 @@ impl SliceRequest {
     }
 }
 
-/// Handles a leader's verdict that these replicas agreed in a comparison, which ended in the given round.
-/// They count as witnesses from now on, and the node stores that.
+/// Handles a leader's confirmation that these replicas agreed in a comparison, which ended in the given
+/// round. They count as witnesses from now on, and the node stores that.
 pub(super) fn on_confirmed(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -91,7 +91,7 @@ pub(super) fn on_confirmed(
     rounds: &[(PartitionId, u64)],
 ) {
     for (id, round) in rounds {
-        // The verdict is about the records that were hashed, which a snapshot may have replaced since.
+        // The confirmation is about the records that were hashed, which a snapshot may have replaced since.
         if let Some(p) = replicas.get_mut(*id).filter(|p| p.hashing.was_compared_whole(leader, *round)) {
             p.provenance = Provenance::Independent;
             ctx.store_node();

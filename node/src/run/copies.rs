@@ -42,6 +42,7 @@ pub(super) async fn needs_new_id(
     let Some(node) = replay.node() else { return Ok(false) };
     let is_refused =
         node.is_outdated || node.retired.contains(&id) || !Level::NEWEST.includes(node.feature_level);
+    // `load` handles a directory that is refused or has left, and a ring with other members finds duplicates.
     if is_refused || node.has_left || node.ring.as_ref().is_some_and(|ring| !ring.members.is_empty()) {
         return Ok(false);
     }
@@ -52,7 +53,7 @@ pub(super) async fn needs_new_id(
     let (others, unresolved) = start.resolve().await;
     let joins_others = !others.is_empty() || !unresolved.is_empty();
     if has_ring && !has_data && joins_others && !settings.create {
-        // Kept, this ring would accept writes while the one at the join addresses is down.
+        // If the node kept this ring, that would accept writes while the one at the join addresses is down.
         info!(former = %id, "the data directory has only an empty ring of its own: joining as a new node");
         return Ok(true);
     }
@@ -72,6 +73,7 @@ pub(super) async fn superseded(
     mut duplicates: watch::Receiver<Option<Duplicate>>,
     handle: NodeHandle,
 ) -> SocketAddr {
+    // When the serving duplicate was first and last seen.
     let mut seen: Option<(Instant, Instant)> = None;
     while duplicates.changed().await.is_ok() {
         // One that does not serve yet gives way by itself.
@@ -83,6 +85,8 @@ pub(super) async fn superseded(
         let first = first.unwrap_or_else(Instant::now);
         seen = Some((first, Instant::now()));
         let Ok(Reply::Status(status)) = handle.request(Request::Status).await else { break };
+        // Among other members, the ring decides. Of two lone copies, the later one or the one that does not
+        // serve stops. The earlier one also stops if the later one has not given way in time.
         let is_alone = status.members_alive <= 1 && status.members_lost == 0;
         if is_alone
             && (duplicate.is_earlier

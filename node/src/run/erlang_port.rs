@@ -38,7 +38,7 @@ pub(super) struct ClientPorts<'a> {
     pub(super) tasks: &'a mut JoinSet<()>,
 }
 
-/// Makes the event loop also run `server`, if there is one.
+/// Returns a listener that makes the event loop run `http` and also `server`, if there is one.
 pub(super) fn listen_beside(
     http: ClientListener,
     server: Option<scalaris::erlang::Server>,

@@ -154,6 +154,7 @@ impl NodeProcess {
         }
     }
 
+    /// The node's level wait has ended, so it now serves.
     fn on_hold_ended(&mut self) {
         if let Some(ring) = self.waiting_in.take() {
             self.denied = None;
@@ -161,6 +162,7 @@ impl NodeProcess {
         }
     }
 
+    /// Announces that the node serves, in the way that suits how it was started.
     fn on_serving(&mut self, ring: RingId, is_creator: bool) {
         if self.mode == StartMode::JoinOnly {
             return info!(ring = %ring, "joined the ring as a gateway");
@@ -226,6 +228,7 @@ impl NodeProcess {
             Some(format!("the level is {level}, and these members have not answered: {silent} ({fix})"));
     }
 
+    /// Handles a refusal of this node's request to join. Only one that a retry cannot overcome is an error.
     fn on_denied(&mut self, by: NodeRef, refusal: JoinRefusal) -> Result<(), RunError> {
         match refusal {
             _ if *self.joined.borrow() => {
@@ -279,7 +282,8 @@ impl NodeProcess {
     }
 }
 
-/// The operator may think that this node is in a new ring, and can simply be deleted.
+/// Warns if a node with `--await-restore` has joined a ring that awaits none. The operator may think that
+/// this node is in a new ring, and can simply be deleted.
 async fn warn_if_ring_is_open(handle: NodeHandle, ring: RingId, client: SocketAddr) {
     if let Ok(Reply::Status(status)) = handle.request(Request::Status).await
         && !status.availability.awaits_restore

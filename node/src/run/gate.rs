@@ -21,6 +21,7 @@ pub(super) fn open(
     shutdown: &CancellationToken,
 ) -> CancellationToken {
     let opened = shutdown.child_token();
+    // Dropping the guard cancels the token. Without a wait, that happens when this function returns.
     let open_on_drop = opened.clone().drop_guard();
     if wait_until_serving {
         task::spawn(async move {

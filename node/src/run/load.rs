@@ -1,5 +1,9 @@
 //! Creates a node's core: a new one, or the one that its data directory holds.
 //!
+//! The WAL is read in two passes. The first finds each replica's last checkpoint, and the second replays what
+//! is needed. The result is the stored node, a new node if the directory is empty or its node has left, or a
+//! gateway if the directory is damaged or an old copy (`repair`).
+//!
 //! Invariant: a directory that cannot be used is not modified.
 
 use super::repair::Repair;
@@ -47,7 +51,8 @@ pub(super) struct Loaded {
     pub(super) disk: Option<Arc<DiskStats>>,
     /// Set if the directory is damaged or outdated. The core is then that of a gateway.
     pub(super) repair: Option<Repair>,
-    /// Unless they are absent, a ring that the core creates awaits a restore.
+    /// What `--backup-to` held at the start. Unless that is `Absent`, a ring that the core creates awaits a
+    /// restore.
     pub(super) former_backups: FormerBackups,
 }
 
@@ -111,6 +116,7 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
         });
         open.await.map_err(RunError::internal)?
     };
+    // The three other futures only report the progress, and never complete.
     tokio::select! {
         loaded = loaded => loaded,
         never = pages => never,
@@ -119,8 +125,8 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     }
 }
 
-/// Looks only if that can decide whether a new ring is closed, so that a silent destination delays no
-/// member's restart.
+/// Looks for the backups of an earlier ring at `--backup-to`. It looks only if that can decide whether a new
+/// ring is closed, so that a silent destination delays no member's restart.
 async fn look_for_backups(dir: Option<&DataDir>, setup: &Setup) -> FormerBackups {
     let Some(backup) = &setup.settings.backup else { return FormerBackups::Absent };
     let is_member =
@@ -137,7 +143,8 @@ struct Loader {
     addr: SocketAddr,
     client_addr: SocketAddr,
     percent: watch::Sender<u64>,
-    /// The sum over both passes.
+    /// The bytes that both passes together have read. Other members see from its growth that the load
+    /// advances.
     loaded_bytes: Arc<AtomicU64>,
 }
 

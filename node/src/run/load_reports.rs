@@ -28,12 +28,14 @@ pub(super) async fn send(dir: DataDir, loaded_bytes: &AtomicU64, setup: &Setup, 
     // A short start needs no report, and does not pay for the search.
     sleep(interval).await;
     let stored = spawn_blocking(move || (dir.node_id(), dir.recent_node_record())).await;
+    // Without a stored id, no member waits for this node.
     let Ok((Ok(Some(id)), node)) = stored else { pending::<!>().await };
     let members = node.and_then(|node| node.ring).map_or(Vec::new(), |ring| ring.members);
     let mut reports = JoinSet::new();
     loop {
         let (seeds, _) = seeds::resolve(&setup.settings.join).await;
         let addresses: BTreeSet<SocketAddr> = members.iter().map(|m| m.node.addr).chain(seeds).collect();
+        // In the handshake, 0 would mean that the node is not loading.
         let loaded_bytes = loaded_bytes.load(Ordering::Relaxed).max(1);
         for addr in addresses.into_iter().filter(|addr| *addr != own) {
             reports.spawn(report_loading(NodeRef { id, addr: own }, setup.peers.clone(), addr, loaded_bytes));

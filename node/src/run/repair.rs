@@ -126,6 +126,7 @@ impl Repair {
                     info!(node = %self.id, "retired the node that owned the data directory");
                     return sleep(ANNOUNCE_TIME).await;
                 }
+                // `try_retire` has checked that this is the directory's ring, so the id is already gone.
                 Ok(RemoveOutcome::Unknown) if self.ring.is_some() => return,
                 Ok(RemoveOutcome::Unknown) => {
                     format!("the ring does not know node {}, so it may be another ring", self.id)

@@ -1,5 +1,8 @@
 //! Keeps a dropped setting from opening the data of a node that was secured.
 //!
+//! A *safeguard* is a protection such as TLS or a login. The data directory remembers each one with which its
+//! node has run, and the node refuses to start without it.
+//!
 //! Invariant: a start only adds to the safeguards that a directory remembers. Only `kvnode data unsecure`
 //! removes them.
 

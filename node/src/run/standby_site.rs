@@ -1,8 +1,10 @@
-//! Keeps an old site from serving its old data when it is restarted with `--standby-of`.
+//! Keeps an *old site*, a ring whose standby has been promoted in its place, from serving its old data when
+//! it is restarted with `--standby-of`.
 //!
-//! A member starts closed, and opens when that destination shows no successor of its ring. It also opens if
-//! the destination cannot be read, but only with a value that has fitted its ring before. The data directory
-//! remembers those values.
+//! A member with that setting starts closed, and opens when the destination that it names shows no successor
+//! of its ring. It also opens if the destination cannot be read, but only if the same setting has proved to
+//! fit its ring before. The data directory remembers each such setting as a *record*, an empty file like
+//! those of `safeguards`.
 
 use crate::run_error::RunError;
 use config::Settings;
@@ -14,7 +16,7 @@ use tracing::warn;
 /// Without this record, a member that is rolled back to release 0.9 refuses to start with `--standby-of`.
 const STANDBY: &str = "standby";
 
-/// The record of the present value, if there is one.
+/// The name of the record for the present `--standby-of`, if that is set.
 fn record_name(settings: &Settings) -> Option<String> {
     let location = settings.standby.as_ref()?.location.to_string();
     Some(format!("standby-of-{:08x}", crc32fast::hash(location.as_bytes())))
@@ -36,7 +38,8 @@ pub(super) fn note_new_node(dir: &DataDir, settings: &Settings) -> Result<(), Ru
     Ok(record_name(settings).map_or(Ok(()), |name| remember(dir, &name))?)
 }
 
-/// Takes this node's part in a standby or a demotion.
+/// Takes this node's part in a standby or a demotion. If `--standby-of` is new to a member, it is recorded
+/// once it has proved to fit the ring.
 pub(super) fn follow(
     api: service::Api,
     dir: Option<DataDir>,

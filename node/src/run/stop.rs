@@ -31,7 +31,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a node that has left still answers messages in flight, beyond the round trip that peers need to
 /// learn of it.
 const LINGER: Duration = Duration::from_millis(250);
-/// A longer round trip is that of a member that was paused.
+/// The limit on the round trip that is added to `LINGER`. A longer one is that of a member that was paused.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// How long the last write of the members file may take.
 const MEMBERS_FILE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,9 +39,9 @@ const MEMBERS_FILE_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the handover before a restart may take.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(9);
-/// Within this after the first signal the process ends, unless a partition needs the node for longer.
+/// The process ends within this time after the first signal, unless a partition needs the node for longer.
 const PROMPT_EXIT: Duration = Duration::from_millis(9600);
-/// Otherwise it ends within this after the handover. A durable node's core gets as much time beyond
+/// Otherwise it ends within this time after the handover. A durable node's core gets as much time beyond
 /// `--stop-timeout` to reply.
 const LATE_EXIT: Duration = Duration::from_secs(2);
 /// Client calls in flight get at least this long, even after those times.
@@ -73,7 +73,8 @@ pub(super) enum Disposal {
 impl NodeProcess {
     /// Stops the node, and returns the settings with which it starts over.
     pub(super) async fn start_over(mut self, restart: Restart) -> Result<RunOutcome, RunError> {
-        // A request to join that is still queued would only add a dead member to the ring.
+        // A node that is or was in a ring first sends its last messages. Any other has at most a request to
+        // join, which would only add a dead member to the ring.
         let has_news = restart.join_at.is_some() || *self.joined.borrow();
         if has_news && !self.peers.flushed(FLUSH_TIMEOUT).await && restart.join_at.is_some() {
             let messages = self.peers.waiting();
@@ -105,6 +106,7 @@ impl NodeProcess {
         if let Some(at) = restart.join_at {
             settings.join = vec![at.into()];
         }
+        // `--create` holds only for the first start, or the node could create a second ring.
         (settings.create, settings.core.waits_for_seeds) = (false, true);
         Ok(RunOutcome::Restart(Box::new(self.setup)))
     }
@@ -165,10 +167,11 @@ impl NodeProcess {
             (false, false) => "leaving the ring: handing over replicas",
         };
         info!(?signal, "{what}; a second signal exits immediately");
+        // Whether the ring's backups have its last writes. It is set when the attempt to save them has ended.
         let last_writes = OnceLock::new();
         let is_handing_over = || last_writes.get().is_some_and(|last| *last != LastWrites::Unsaved);
         let hand_over = async {
-            // Draining ends every backup.
+            // The last writes are saved first, because draining the clients ends every backup.
             _ = last_writes.set(api.save_before_stop().await);
             let stopped = async {
                 clients.before_exit().await;
@@ -188,6 +191,7 @@ impl NodeProcess {
             let others = timeout(limit, virtual_nodes.leave_all());
             tokio::join!(first, others).0
         };
+        // These two timers end nothing. Each logs once that the handover takes long.
         let (overdue, mut is_overdue) = (sleep(PROMPT_EXIT), false);
         let (expiry, mut has_expired) = (sleep(stop_timeout), false);
         tokio::pin!(leaving, overdue, expiry);
@@ -225,7 +229,8 @@ impl NodeProcess {
             self.finish_members_file(&left).await;
         }
         self.log_end(left, was_joined, is_last);
-        // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
+        // The node lingers to reject the requests that peers sent before they learned of the leave, so their
+        // outcome is not unknown. That and the last client calls have to be over at `end`.
         let end = if is_overdue { Instant::now() + LATE_EXIT } else { began + PROMPT_EXIT };
         let spare = end.saturating_duration_since(Instant::now() + LINGER + FLUSH_TIMEOUT);
         tokio::select! {

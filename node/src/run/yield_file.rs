@@ -1,5 +1,6 @@
-//! Keeps a durable node that has yielded closed through its restarts, whether or not the older ring can be
-//! reached.
+//! A ring that was created by accident *yields* to an older one, and closes to clients. This file in the data
+//! directory keeps a durable node of such a ring closed through its restarts, whether or not the older ring
+//! can be reached.
 //!
 //! Invariant: the file counts only for the node that it names. A node that was dissolved has a new id.
 

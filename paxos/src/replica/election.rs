@@ -32,6 +32,7 @@ impl<C: Payload> Replica<C> {
         if !self.is_member(process) || self.is_leader() || self.mirror.is_some() {
             return;
         }
+        // The promises from the previous membership hold only while nothing was accepted in this one.
         if matches!(self.role, Role::Incumbent) && self.log.last() == self.members.index {
             return self.become_leader(process, self.promised, &[], out);
         }
@@ -111,6 +112,8 @@ impl<C: Payload> Replica<C> {
         self.become_leader(process, c.ballot, &c.promises, out);
     }
 
+    /// Proposes the recovered entries again under `ballot`, and then a `NewLeader` entry, unless they end the
+    /// membership.
     fn become_leader(
         &mut self,
         process: &ProcessState,
@@ -135,6 +138,8 @@ impl<C: Payload> Replica<C> {
             );
         }
         self.accepted_up_to = self.log.last();
+        // Sending starts after what a follower has reported as decided. Without its promise, it is assumed to
+        // be as far as this replica, and reports a gap if not.
         let follower = |node: &NodeRef| {
             let reported = promises.iter().find(|p| p.0.id == node.id).map(|p| p.1.chosen);
             FollowerProgress::new(

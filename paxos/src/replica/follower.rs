@@ -1,4 +1,8 @@
 //! The follower role: accepting the leader's proposals, and catching up.
+//!
+//! A follower accepts only entries that continue its log, and otherwise reports a *gap*, so that the leader
+//! sends them again. To *catch up* is to fetch decided entries from any replica, or a snapshot if that
+//! replica has truncated them. It needs no leader, and is also how a removed member learns of its removal.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entries::Entries;
@@ -135,6 +139,7 @@ impl<C: Payload> Replica<C> {
             return self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         }
         let end = self.learn_decided(after, entries, out);
+        // The sender has further entries. A late duplicate, which ends earlier, causes no second request.
         if chosen > self.chosen && end == self.chosen {
             self.send(from, PaxosBody::CatchUpRequest { chosen: self.chosen }, out);
         }
@@ -195,6 +200,7 @@ impl<C: Payload> Replica<C> {
         out: &mut Outbox<C>,
     ) {
         let own = self.members.index;
+        // The notice is outdated, or contradicts what this replica knows of the same membership.
         if members.index < own || members.index == own && self.is_member(process) {
             return;
         }

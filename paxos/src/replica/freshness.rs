@@ -2,7 +2,9 @@
 //! nothing.
 //!
 //! A decided entry was accepted by a quorum. If the votes of another quorum all end at or before an index, no
-//! later entry was decided before the earliest of those reports.
+//! later entry was decided before the earliest of those reports. For example, the three members report 40, 41
+//! and 45. Two of them end at or before 41, so entry 42 had no quorum, and a replica that has decided 41 was
+//! current.
 //!
 //! Source: `docs/design/reads.md`, "Stale reads".
 

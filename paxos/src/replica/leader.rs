@@ -1,4 +1,10 @@
 //! The leader role (Paxos phase 2): proposing, replicating, deciding, and confirming leadership for reads.
+//!
+//! The leader sends new entries without waiting for the votes on earlier ones, until a follower's *window* of
+//! unanswered entries is full, which *throttles* that follower. A follower that has missed a message reports
+//! a *gap*, and gets the entries again. A *tick* is the caller's periodic timer. It *probes* a follower
+//! without progress with an empty `Accept`, and *pauses* a follower that is behind: that one gets no entries
+//! until it votes again.
 
 use super::{Outbox, Replica, Role};
 use crate::entries::Entries;
@@ -16,6 +22,8 @@ const ENTRIES_PER_ACCEPT_MAX: usize = 1024;
 const CATCH_UP_WINDOW_ENTRIES: u64 = 8192;
 /// Entries of this size cross the slowest supported link within an election delay.
 pub(super) const PROMPT_BYTES_MAX: usize = 16 << 10;
+/// After this many retransmissions without progress, the wait for the next probe doubles with each further
+/// one, up to `BACKOFF_DOUBLINGS_MAX` times.
 const RESENDS_WITHOUT_BACKOFF: u32 = 4;
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 /// A follower can take over while entries of this cost await its vote.
@@ -38,7 +46,7 @@ pub(super) struct FollowerProgress {
     sent: Index,
     /// The highest index ever sent.
     sent_max: Index,
-    /// The highest index accepted.
+    /// The highest index that it has accepted under this ballot, or 0 before its first vote.
     pub(super) up_to: Index,
     /// The highest index that the follower knows to be decided.
     chosen: Index,
@@ -50,10 +58,11 @@ pub(super) struct FollowerProgress {
     check_id: u64,
     /// `sent` and `up_to` at the previous tick.
     progress_at_last_tick: (Index, Index),
-    /// The ticks without such progress since the last probe.
+    /// The ticks without such progress since the last probe. `u32::MAX` makes the next such tick probe at
+    /// once.
     idle_ticks: u32,
-    /// The check id of the last retransmission. A vote with a lower one answers an `Accept` that was ahead of
-    /// it.
+    /// The check id of the last retransmission. A vote with a lower one answers an earlier `Accept`, so its
+    /// gap is no reason for another retransmission.
     resent_check_id: u64,
     /// The retransmissions since its vote last advanced.
     resends: u32,
@@ -236,6 +245,8 @@ impl<C: Payload> Replica<C> {
             let (room, first) = (process.link_room(f.node.id), f.sent);
             let batch_bytes = room.map_or(usize::MAX, |room| room.batch_bytes).min(out.limits.batch_bytes);
             while f.sent < last && !f.is_paused {
+                // The window limits the cost of the unanswered entries. For a follower that is far behind, it
+                // also limits their number, which counts from `first` until that follower has voted.
                 let unanswered = f.sent.saturating_sub(if f.up_to == 0 { first } else { f.up_to });
                 f.is_throttled = f.in_flight_bytes >= out.limits.window_bytes
                     || unanswered >= CATCH_UP_WINDOW_ENTRIES
@@ -277,8 +288,8 @@ impl<C: Payload> Replica<C> {
         self.tick_with_delays(process, |_| 0, out)
     }
 
-    /// Like [`Replica::tick`], if a follower's answer takes `delay_ticks`. It is not probed before one is
-    /// due.
+    /// Like [`Replica::tick`], for followers whose answers take `delay_ticks`. A follower is not probed
+    /// before its answer is due.
     pub fn tick_with_delays(
         &mut self,
         process: &ProcessState,
@@ -400,7 +411,7 @@ impl<C: Payload> Replica<C> {
         f.promise_count = f.promise_count.max(Some(vote.promise_count));
         let was_paused = std::mem::take(&mut f.is_paused);
         if vote.has_gap && vote.up_to < self.log.truncated() {
-            // Until it has a snapshot, it would drop further entries.
+            // The follower lacks truncated entries. Until it has a snapshot, it would drop further ones.
             f.is_paused = f.up_to < self.log.truncated() || was_paused;
             self.send(
                 from,
@@ -411,6 +422,7 @@ impl<C: Payload> Replica<C> {
             && vote.check_id >= f.resent_check_id
             && (f.on_gap_report(vote.up_to) || was_paused)
         {
+            // Everything after the follower's vote is sent again. The new check id marks those messages.
             f.resends = f.resends.saturating_add(1);
             f.resent_check_id = process.start_leadership_check();
             (f.sent, f.in_flight_bytes, f.is_throttled) = (f.up_to, 0, false);
@@ -530,11 +542,13 @@ impl<C: Payload> Replica<C> {
     /// slow.
     pub fn is_learnt_by(&self, process: &ProcessState, id: NodeId, index: Index) -> bool {
         let Role::Leader(l) = &self.role else {
+            // A joined log knows only whether the follower learns all that the shared log has decided.
             return index <= self.chosen && self.support(process, id).is_some_and(|s| s.learns_chosen);
         };
         l.followers.iter().any(|f| f.node.id == id && self.learns(f, index))
     }
 
+    /// The test of `is_learnt_by` for one follower of this log.
     fn learns(&self, f: &FollowerProgress, index: Index) -> bool {
         f.was_sent(index)
             && (self.decides_on_arrival(self.promised.node, f.node.id) || f.announced.min(f.up_to) >= index)

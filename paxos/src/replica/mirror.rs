@@ -39,7 +39,7 @@ pub(super) struct Mirror {
     taken: Index,
     /// The last proposal that a follower may know to be decided.
     pub(super) highest_sent: Index,
-    /// The members whose gateways wait for the proposals after `taken`. See [`Replica::announce_to`].
+    /// The members whose gateways wait for the proposals after `taken`. See `announce_to`.
     pub(super) awaited_by: SmallVec<NodeId, 2>,
 }
 
@@ -139,7 +139,7 @@ impl<C: Payload> Replica<C> {
         self.without_writing(|replica| replica.log.truncate_suffix(replica.chosen));
     }
 
-    /// [`Replica::propose`] for a joined log. The entry stays here until [`Replica::take_part`] takes it.
+    /// `propose` for a joined log. The shared log gets the entry when `take_part` takes it.
     pub(super) fn propose_part(&mut self, command: C) -> Option<Index> {
         if self.leading_mirror()?.is_sealed {
             return None;

@@ -163,7 +163,8 @@ impl<C: Payload> Replica<C> {
     /// does not continue this log.
     pub fn replay(&mut self, mut update: LogUpdate<C>) -> bool {
         if self.mirror.is_some() && update.after < self.chosen {
-            // The shared log has supplied entries that the running replica got from another member.
+            // The replay of the shared log has already supplied entries that are in this update too, because
+            // the running replica got them from another member. Those are skipped.
             if update.chosen <= self.chosen {
                 return true;
             }

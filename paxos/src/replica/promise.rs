@@ -1,4 +1,5 @@
-//! Promises (Paxos phase 1b), which travel in parts if they are too large for one message.
+//! Promises (Paxos phase 1b), which travel in parts if they are too large for one message. These are
+//! unrelated to the parts of a shared log's entry.
 //!
 //! The candidate pulls the parts: it repeats its `Prepare` with the end of the last part in place of its
 //! decided index. The acceptor keeps no state for this. While its promise stands, its log changes only by
@@ -98,6 +99,7 @@ impl<C: Payload> Replica<C> {
         part: Promise<C>,
         out: &mut Outbox<C>,
     ) {
+        // A duplicate must not cause a second request for the next part.
         if matches!(&self.role, Role::Candidate(c) if part.end() <= c.received_up_to(from.id)) {
             return;
         }

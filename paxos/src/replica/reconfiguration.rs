@@ -130,6 +130,8 @@ impl<C: Payload> Replica<C> {
         }
         let is_target = |n: &NodeRef| target.iter().any(|w| w.id == n.id);
         let learner = self.ready_learners().find(|n| is_target(n) && is_responsive(n.id));
+        // The steps to try, in order: the whole change, a learner in place of one member, and a learner in
+        // addition.
         let mut steps = vec![target.to_vec()];
         if let Some(learner) = learner {
             // The leader goes last, because its successor would send the other learners their snapshots
@@ -174,6 +176,8 @@ impl<C: Payload> Replica<C> {
                 return Err(ReconfigError::LearnerNotReady(n.id));
             }
         }
+        // Both memberships need a quorum of healthy members (invariant 2). And a member that responds is not
+        // dropped while one of the next members is silent.
         let is_healthy = |id: NodeId| is_reachable(id) && self.is_caught_up(id);
         let stay = next.iter().filter(|n| self.members.contains(n.id) && is_healthy(n.id)).count();
         let is_first_added = current.len() == 1 && next.len() == 2 && stay == 1;
@@ -202,6 +206,8 @@ impl<C: Payload> Replica<C> {
         self.removed = before.nodes.iter().filter(|n| !self.members.contains(n.id)).copied().collect();
         self.log.truncate_suffix(index);
         self.accepted_up_to = index;
+        // A leader that stays a member campaigns at once, so the others wait. After a release, that is the
+        // leader of the shared log.
         let mut wait = match leader {
             Some(leader) if self.members.contains(leader.id) => ElectionDelay::Random,
             Some(_) | None => ElectionDelay::RandomUnlessFirst,
@@ -215,6 +221,7 @@ impl<C: Payload> Replica<C> {
                 wait = ElectionDelay::None;
                 let voters = l.followers.iter().filter(|f| f.up_to > 0 && self.members.contains(f.node.id));
                 if l.is_sealed && self.mirror.is_none() && 1 + voters.count() >= self.members.quorum() {
+                    // It may skip the election (invariant 4).
                     self.role = Role::Incumbent;
                 }
             }

@@ -140,6 +140,7 @@ impl Welcome {
             Ok(Kind::None | Kind::Version) => Err(HandshakeRejection::Version),
             Ok(Kind::WrongNode) => Err(HandshakeRejection::WrongNode),
             Ok(Kind::Malformed) => Err(HandshakeRejection::Malformed),
+            // A refusal that this release does not know counts as temporary.
             Ok(Kind::Busy) | Err(_) => Err(HandshakeRejection::Busy),
         };
         Ok(Welcome {

@@ -1,4 +1,7 @@
 //! The optional part of both handshake messages, which tells rings and processes apart.
+//!
+//! It is a protobuf message of its own, which is appended to the other one. The two use different field
+//! numbers, so each is decoded from the same bytes, and skips the other's fields.
 
 use super::{PeerWireError, wire};
 use bytes::Bytes;

@@ -73,7 +73,7 @@ fn may_invite(ctx: &Context, shared: &Partition, term: &Term) -> bool {
     shared.log.is_steady() && is_willing(ctx) && term.refused_until <= ctx.now
 }
 
-/// Whether a member is within [`DISTANCE_MAX`]. One whose distance is not measured yet is not.
+/// Whether a member is within `DISTANCE_MAX`. One whose distance is not measured yet is not.
 fn is_near(ctx: &Context, node: &NodeRef) -> bool {
     let distance = || ctx.members.get(node.id).and_then(Member::distance);
     node.id == ctx.me.id || distance().is_some_and(|distance| distance <= DISTANCE_MAX)
