@@ -10,7 +10,7 @@
 
 use super::Records;
 use crate::admin::AdminStep;
-use crate::change::Change;
+use crate::change::{Change, Condition};
 use crate::collection::CollectionEdit;
 use crate::collections::staged_name;
 use crate::command::{Action, Command};
@@ -33,7 +33,7 @@ impl Records {
     /// About how many bytes applying `command` to this state processes, beyond the command itself.
     pub fn work_bytes(&self, command: &Command) -> usize {
         let bytes = match command {
-            Command::Execute { action: Action::Change { change: Change::Put { .. }, .. }, .. } => 0,
+            Command::Execute { action: Action::Change { change, .. }, .. } if ignores_value(change) => 0,
             Command::Execute { action, .. } => {
                 // This estimate is for the state as it is, with no earlier entry left to apply.
                 let pending_bytes = 0;
@@ -71,9 +71,12 @@ impl Records {
     /// have grown by that much.
     pub fn action_work_bytes(&self, action: &Action, pending_bytes: usize) -> usize {
         significant(match action {
-            Action::Change { change: Change::Put { .. }, .. } => 0,
+            Action::Change { change, .. } if ignores_value(change) => 0,
             Action::Change { key, change, .. } => {
-                change.work_bytes(self.records.get(key).and_then(|record| record.value), pending_bytes)
+                let current = self.records.get(key).and_then(|record| record.value);
+                // A refusal carries the current value, which the leader copies into its reply.
+                let refusal_bytes = current.map_or(0, |value| value.as_bytes().len());
+                change.work_bytes(current, pending_bytes).max(refusal_bytes)
             }
             Action::Edit { collection, edit } => self.edit_work_bytes(collection, edit, pending_bytes),
             // The commit of a transaction. Only its part in a collection is counted.
@@ -181,6 +184,16 @@ impl Change {
             Change::Patch { patch, .. } => patch_work_bytes(patch, input_bytes_max()),
         }
     }
+}
+
+/// Whether a change neither depends on the key's current value nor can return it.
+fn ignores_value(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Put { condition: Condition::Always, .. }
+            | Change::PutFor { condition: Condition::Always, .. }
+            | Change::Delete { condition: Condition::Always }
+    )
 }
 
 /// The work of patching a document of this size, and of validating the result.
