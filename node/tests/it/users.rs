@@ -167,6 +167,15 @@ fn http_requires_authentication_except_for_health_and_metrics() {
         assert!(answer.contains("KV-ACC-003") && answer.contains(permission), "{method}: {answer}");
     }
     assert_eq!(ring.client(&ring.shop, &["get", "w/2"]).0, Some(3), "no operation of the list was applied");
+    let reader = format!("Bearer {}", ring.add_user(&["reader", "--read", ""]));
+    for (token, path, call, expected) in [
+        (&reader, "/api/dht_raw.yaws", r#""range_read","params":[0,0]"#, r#""status":"ok""#),
+        (&bearer, "/api/rdht.yaws", r#""delete","params":["w/1"]"#, r#""results":["ok""#),
+    ] {
+        let body = format!(r#"{{"method":{call},"id":0}}"#);
+        let answer = ring.post(path, &[("authorization", token)], &body).body;
+        assert!(answer.contains(expected), "it needs no permission to monitor: {answer}");
+    }
     for (path, status) in [
         ("/livez", 200),
         ("/readyz", 200),

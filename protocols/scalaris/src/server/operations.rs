@@ -12,6 +12,7 @@ use crate::json::Json;
 use crate::outcome::outcome_json;
 use crate::token::token_of_log;
 use crate::value::json_bytes;
+use auth::Caller;
 use core::sync::atomic::Ordering;
 use core::time::Duration;
 use runtime::budget::Class;
@@ -67,7 +68,9 @@ impl Server {
     /// Deletes a key. The delete is one consensus decision for all replicas, so the response counts either
     /// all of them or none.
     pub(super) async fn delete(&self, key: &str, timeout: Duration) -> Result<Json, Error> {
-        let replicas = usize::from(node_status(&self.api).await?.replication_factor);
+        // A user who may write the key need not be permitted to monitor the ring.
+        let status = node_status(&self.api.on_behalf_of(Caller::default())).await?;
+        let replicas = usize::from(status.replication_factor);
         let counted = |n: usize, word: &str| {
             let words = (0..replicas).map(|_| Json::string(word)).collect();
             Json::object([("ok", Json::integer(n)), ("results", Json::Array(words))])

@@ -10,6 +10,7 @@ use crate::envelope::Error;
 use crate::error::{refused, unrepresentable_error};
 use crate::json::{Json, parse};
 use crate::value::{json_bytes, typed_of_value, value_of_typed};
+use auth::Caller;
 use core::time::Duration;
 use errors::Diagnostic;
 use http::StatusCode;
@@ -73,13 +74,15 @@ impl Server {
 
     async fn scan_ring(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        let members = members_alive(&self.api).await?;
+        // A user who may list all keys need not be permitted to monitor the ring.
+        let own_api = self.api.on_behalf_of(Caller::default());
+        let members = members_alive(&own_api).await?;
         found.is_complete &= members.iter().all(|m| m.info.client_addr.is_some());
         let body = format!(r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#);
         let ask = |addr| tokio::spawn(timeout(TIMEOUT, self.forward_to_process(addr, body.clone())));
         let others = other_processes(&members, self.info().client_addr);
         let waiting = Vec::from_iter(others.iter().map(|other| ask(other.client_addr)));
-        let reply = self.api.handle().request(Request::Ring).await.map_err(closed)?;
+        let reply = own_api.handle().request(Request::Ring).await.map_err(closed)?;
         let Reply::Ring(partitions) = reply else { return Err(explain("", &reply).into()) };
         // A member that is not alive holds replicas that no process will report.
         found.is_complete &= partitions.iter().all(|p| p.members.iter().all(|m| m.1));
