@@ -117,6 +117,7 @@ impl Missing {
         if !self.is_empty() {
             output.json["missing"] = json!({
                 "partitions": self.partitions, "collections": self.collections,
+                "has_unlisted_collections": self.has_unlisted_collections,
                 "undecided_keys": self.undecided_keys, "undecided_transactions": self.undecided_transactions,
             });
         }
