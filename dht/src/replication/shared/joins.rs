@@ -133,8 +133,8 @@ fn is_ready(ctx: &Context, replica: &Partition) -> bool {
 }
 
 /// Whether entries of this size and work would delay the small writes of other partitions.
-fn is_bulky(config: &Config, size_bytes: usize, work_bytes: usize) -> bool {
-    config.is_large(size_bytes) || config.is_heavy(work_bytes)
+fn is_bulky(config: &Config, wire_bytes: usize, work_bytes: usize) -> bool {
+    config.is_large(wire_bytes) || config.is_heavy(work_bytes)
 }
 
 impl Partition {
@@ -144,10 +144,10 @@ impl Partition {
     pub(in crate::replication) fn note_applied(
         &mut self,
         ctx: &Context,
-        size_bytes: usize,
+        wire_bytes: usize,
         work_bytes: usize,
     ) {
-        if is_bulky(&ctx.config, size_bytes, work_bytes) && self.log.shared_log().is_none() {
+        if is_bulky(&ctx.config, wire_bytes, work_bytes) && self.log.shared_log().is_none() {
             self.keep_own_log(ctx, BULK_DELAYS);
         }
     }
@@ -515,15 +515,15 @@ impl Replicas {
     pub(in crate::replication) fn needs_own_log(
         ctx: &Context,
         replica: &Partition,
-        size_bytes: usize,
+        wire_bytes: usize,
         work_bytes: usize,
     ) -> bool {
         // On a full link, small messages have a share of their own. The messages of one log stay in order, so
         // in a shared log the small writes would wait behind a medium one all the same.
         let blocks_link = || replica.log.members().nodes.iter().any(|node| ctx.is_link_full(node.id));
         replica.log.shared_log().is_some()
-            && (is_bulky(&ctx.config, size_bytes, work_bytes)
-                || (size_bytes > SMALL_BYTES_MAX && blocks_link()))
+            && (is_bulky(&ctx.config, wire_bytes, work_bytes)
+                || (wire_bytes > SMALL_BYTES_MAX && blocks_link()))
     }
 
     /// Releases a partition for such a write, and holds the write until then.
