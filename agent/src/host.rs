@@ -1,4 +1,8 @@
 //! The state that the agent's routes and background tasks share.
+//!
+//! *Callers* are the programs that register services through the agent. A registration is *pending* until the
+//! ring has accepted it, and is also saved in the state directory. *Heartbeats* tell the ring that the host
+//! is alive, and how its checks are doing.
 
 use crate::forward::Forwarder;
 use crate::log::Logger;
@@ -76,7 +80,7 @@ pub struct HostSettings {
     pub memory_bytes: usize,
     /// The largest body of a request.
     pub request_bytes_max: usize,
-    /// How long a request is taken from node to node.
+    /// For how long a request is tried at one node after another.
     pub timeout: Duration,
     /// Its log.
     pub log: Logger,
@@ -85,7 +89,8 @@ pub struct HostSettings {
 /// A host, and its connections to the ring.
 pub struct Host {
     pub(crate) name: HeaderValue,
-    /// The value of [`AGENT_SECRET_HEADER`]. Without randomness there is none, and no check is local.
+    /// The value of [`AGENT_SECRET_HEADER`]. Without randomness there is none, and the ring marks no check as
+    /// local (see `confirm_checks`).
     secret: Option<HeaderValue>,
     pub(crate) scripts: Scripts,
     pub(crate) log: Logger,
@@ -175,6 +180,8 @@ impl Host {
         host
     }
 
+    /// Continues from the files of an earlier process. Its scripts stay allowed, and only the nodes of its
+    /// ring are accepted.
     fn load(&self, saved: SavedState) {
         let mut registrations = self.registrations.lock();
         self.scripts.allow(registrations.load(saved.registrations));
@@ -224,12 +231,15 @@ impl Host {
     /// through this agent. The proof is this process's `secret`, which a restart would lose.
     pub(crate) async fn confirm_checks(&self) {
         let reported = async {
+            // With the lock, no heartbeat is on its way, so the next one to end is one that began after this
+            // call.
             let presence = self.presence.lock().await;
             let next = self.has_reported.notified();
             self.checks.refresh();
             drop(presence);
             next.await;
         };
+        // If the ring does not answer in time, the caller is not held up any longer.
         let _ = timeout(HEARTBEAT_INTERVAL, reported).await;
     }
 
@@ -272,7 +282,8 @@ impl Host {
         let _ = self.contact.subscribe().wait_for(|contact| condition(*contact)).await;
     }
 
-    /// Whether the agent knows the host's instances and checks well enough to answer for them.
+    /// Whether the agent knows the host's instances and checks well enough to answer for them. `history` is
+    /// `None` while the nodes send no records.
     pub(crate) fn has_records(&self) -> bool {
         matches!(self.contact(), Contact::Alive | Contact::Outage)
             && self.registrations.lock().history.is_some()
@@ -289,6 +300,7 @@ impl Host {
     /// written.
     pub(crate) fn follow_registrations(&self, registrations: &Registrations) {
         let mut checks = registrations.checks_to_run(self.contact() == Contact::Outage);
+        // This marks the script checks that may not run as refused.
         self.scripts.judge(&mut checks);
         self.checks.run(checks);
         self.memory.lock().force(registrations.memory_bytes());

@@ -1,5 +1,8 @@
 //! Backup and restore. `kvnode backup` and `kvnode restore` add files, verification and retries to these
 //! calls.
+//!
+//! Taking a backup changes no data and is safe to repeat, so these calls pass `true` for `is_read` to
+//! `Client::run` and `Node::failed`.
 
 use crate::call_stream::Encode;
 use crate::pool::Node;
@@ -31,6 +34,8 @@ impl Backup {
     }
 }
 
+/// The next message of a stream. After a failure the node gets a cooldown, so that a retry prefers another
+/// node.
 async fn next_message<T>(stream: &mut Streaming<T>, node: &Node) -> Result<Option<T>, Error> {
     let error = match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
         Ok(Ok(message)) => return Ok(message),
@@ -179,7 +184,7 @@ impl Client {
             .map(drop)
     }
 
-    /// Moves a collection to a revision above `above`, which it returns, and compacts it there.
+    /// Moves a collection to a revision above `above`, compacts it there, and returns that revision.
     pub async fn raise_revision(&self, collection: &str, above: u64) -> Result<u64, Error> {
         let request = v1::RaiseRevisionRequest { collection: collection.to_owned(), above };
         Ok(self.call::<v1::RaiseRevisionResponse>(backups::RAISE_REVISION, &request).await?.revision)

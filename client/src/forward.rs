@@ -25,7 +25,7 @@ use tower_service::Service;
 
 /// The most members that are kept besides the endpoints.
 const LEARNED_MAX: usize = 8;
-/// The name of an error's detail.
+/// The key under which an error's metadata has the HTTP status.
 const HTTP_STATUS: &str = "http_status";
 
 /// The status of the response that has made [`Client::send_hedged`] fail, if a node has responded.
@@ -71,12 +71,14 @@ impl Client {
     }
 
     /// Gives this client and `other` some members to fail over to, and returns how many nodes they know.
-    /// Unlike routing, it keeps no connection to those members.
+    /// Unlike routing, it keeps no connection to those members. `other` is the agent's second client, which
+    /// has no credentials with which to list them.
     ///
     /// A member that is reported as down is kept while there is room, because the node that says so may be
     /// the one that is cut off.
     #[doc(hidden)]
     pub async fn learn_members(&self, other: &Client) -> Result<usize, Error> {
+        // `known` has the members that earlier calls have learned, and `given` the configured endpoints.
         let (members, known) = (self.members().await?, self.0.discovered.read().clone());
         let is_known =
             |id: &String, address: &String| known.get(id).is_some_and(|node| node.address == *address);

@@ -31,7 +31,8 @@ use tonic::{Code, Status};
 struct Sendings {
     /// The random part of the ticket.
     id: [u8; 16],
-    /// A refusal may have answered a proxy's repetition of a sending that was applied.
+    /// Whether the write may be applied although it was refused, because the refusal may have answered a
+    /// proxy's repetition of an earlier sending.
     may_be_applied: bool,
 }
 
@@ -40,11 +41,14 @@ impl Sendings {
         Sendings { id: rand::random(), may_be_applied: false }
     }
 
+    /// Notes a failed sending. A used ticket is replaced (invariant 1), and a node's refusal that another
+    /// sending need not have met leaves the outcome unknown (invariant 2).
     fn record(&mut self, failure: &Status, has_ticket: bool) {
         if failure.metadata().contains_key(TICKET_USED_HEADER) {
             *self = Sendings::new();
         } else if failure.code() == Code::Unauthenticated {
-            // The login was valid when the point was read, so it may have been for an earlier sending too.
+            // With a ticket, the login was valid when the point was read. So it may still have been valid for
+            // an earlier sending.
             self.may_be_applied |= has_ticket && is_from_node(failure);
         } else if matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted) {
             self.may_be_applied |= ApiError::from_status(failure)
@@ -95,6 +99,7 @@ impl Client {
         if !self.0.config.expects_proxies {
             return Ok(None);
         }
+        // The decider is the key or collection whose partition records the ticket. A commit has none.
         let decider = match write.decider {
             Some(Written::Key(name)) => Decider { client: self, name, is_collection: false },
             Some(Written::Collection(name)) => Decider { client: self, name, is_collection: true },
@@ -102,8 +107,9 @@ impl Client {
         };
         match decider.point(write.request.wire_bytes(), begin).await {
             Ok(point) => Ok(Some(point)),
-            // The key or the caller is refused, and the write's own error says that best. Or a proxy allows
-            // only some methods.
+            // The write goes without a ticket if the key or the caller is refused, because its own error
+            // explains that best, or if a proxy allows only some methods. Only a refusal for lack of
+            // resources fails the write here, unless it is about the request's size.
             Err(Error::Rejected(detail))
                 if detail.status != Code::ResourceExhausted || is_too_large(&detail.code) =>
             {

@@ -1,4 +1,4 @@
-//! The signals that a supervisor forwards to its command.
+//! The signals that the *supervisor*, a process such as `kvnode lock`, forwards to the command that it runs.
 //!
 //! Invariants:
 //! 1. The command receives a terminal's Ctrl-C once. It shares the supervisor's process group there, so the
@@ -70,6 +70,8 @@ impl Signals {
             // The byte is only a wake-up, and `delivery` keeps the writing end open.
             let _ = self.delivery.get_read_mut().read_u8().await;
             for info in self.delivery.pending() {
+                // Every signal is forwarded, unless the terminal has sent it to the command as well
+                // (invariant 1).
                 if !FROM_TERMINAL.map(Signal::as_raw).contains(&info.si_signo)
                     || !is_from_terminal(info.si_code)
                 {

@@ -73,6 +73,7 @@ fn stats_row(t: &OperationStats, name: &str, took: Duration) -> Vec<String> {
 /// Deletes the keys of a run. It lists the keys, because a run may have written only a few of very many.
 async fn clear(load: &BenchLoad, clients: &[Client]) -> Result<(), client::Error> {
     let Some(client) = clients.first() else { return Ok(()) };
+    // `None` selects the plain keys, and the count of deleted keys is not needed.
     client.keys(None).delete_prefix(&load.prefix, &mut 0).await.map(drop)
 }
 
@@ -136,6 +137,7 @@ impl Bench {
                 load.prefix
             )
         });
+        // A user who is denied the benchmark's writes has left no keys, and needs no advice.
         let mut output = measured.map_err(|report| match &advice {
             Some(advice) if report.code != errors::PERMISSION_DENIED => {
                 Diagnostic { fix: format!("{}; {advice}", report.fix), ..report }
@@ -153,7 +155,8 @@ impl Bench {
         Ok(output)
     }
 
-    /// Nothing is written after it has returned.
+    /// Writes all keys unless `--no-preload` is given, and runs the load. No write is in flight once this
+    /// returns.
     async fn measure(
         &self,
         target: &ClientOptions,

@@ -269,6 +269,7 @@ async fn wait_until_first(
                 return Err(lost(name));
             }
             queue.items.retain(|i| i.created < place.revision);
+            // `None` means that no older key is left, so this place is the first.
             let blocker = Blocker::among(name, &queue.items);
             // Only the key just ahead is watched, so that a release wakes one waiter.
             if let (Some(blocker), Some(next)) = (&blocker, queue.items.iter().max_by_key(|i| i.created))
@@ -291,7 +292,10 @@ async fn wait_until_first(
             _ if place.lease.is_lost() => return Err(lost(name)),
             Ok(None) => return Ok(None),
             result if time_left().is_zero() => return result,
+            // The key ahead may be gone by now, so the queue is read again.
             Ok(Some(_)) => {}
+            // This is the error of `lost`, which is `Unavailable` too, but must not be retried like the next
+            // arm's.
             Err(e) if e.detail().is_some_and(|d| d.code == errors::LEASE_NOT_FOUND.code) => return Err(e),
             Err(Error::Unavailable(_) | Error::Unknown(_) | Error::CannotConnect { .. }) => {
                 sleep(PAUSE).await

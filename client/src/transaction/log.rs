@@ -31,8 +31,8 @@ pub(super) struct Log {
     encoded: Bytes,
     /// Its calls go to the leader of this key.
     first_key: OnceLock<String>,
-    /// The least key that it has written, or else the least that it has read, for which the flag is set. A
-    /// node takes the log's point from the same key's partition.
+    /// The least key that it has written, or else the least that it has read. The flag is true for a read, so
+    /// that written keys sort first. A node takes the log's point from the same key's partition.
     decider: Option<(bool, String)>,
     /// When its first call was sent, and for how long after that it can stand for a point.
     point_lifetime: Option<(Instant, Duration)>,
@@ -50,7 +50,7 @@ impl Log {
         }
     }
 
-    /// An empty log for a separate transaction.
+    /// An empty log for a separate transaction, which does not take this one's place in the queues for keys.
     pub(super) fn separate(&self) -> Log {
         Log::new(&self.client, Retry { place: 0, ..self.retry })
     }
@@ -61,7 +61,8 @@ impl Log {
         Log::new(&self.client, Retry::default())
     }
 
-    /// Whether its reads reserve their keys, unless they are of one state.
+    /// Whether an earlier run has met a conflict. Its reads then reserve their keys, except those that ask
+    /// for one consistent state.
     pub(super) fn is_retried(&self) -> bool {
         self.retry.conflicts > 0
     }
@@ -140,7 +141,8 @@ impl Log {
         self.extend(operations, false).await
     }
 
-    /// Reads any number of keys. With `together`, the first call of a log reads one state.
+    /// Reads any number of keys. `together` declares the transaction read-only, so that the first call of a
+    /// log reads its keys at one instant.
     pub(super) async fn read(&mut self, mut keys: Vec<String>, together: bool) -> Result<Reads, Error> {
         let mut reads = Reads::new();
         while !keys.is_empty() {

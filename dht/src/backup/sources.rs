@@ -63,7 +63,7 @@ pub(super) struct EntrySources {
 }
 
 /// Pairs the entries of a page with their remaining times. `left_ms` has one for each key with a TTL, and
-/// then, unless it ends there, one for each TTL lease.
+/// from feature level 8 on, then one for each TTL lease.
 fn times_left_by_position<'a>(
     entries: impl Iterator<Item = &'a BackupEntry> + Clone,
     left_ms: Vec<u64>,

@@ -188,11 +188,13 @@ impl Reader {
     /// slice.
     #[inline]
     pub(crate) fn note_read_point(&mut self, replica: &Partition) {
+        // Only a scan for a transaction or a watch has a role.
         if self.scan.role.is_some() {
             self.page.read_points.push((replica.id, replica.records.read_point(replica.log.chosen())));
         }
     }
 
+    /// Whether the page has reached its budget. It always takes one key, however large that is.
     fn is_full(&self) -> bool {
         let PageBudget { keys_max, bytes_max } = self.scan.budget;
         let entries = to_u64(self.page.found.len());
@@ -225,7 +227,8 @@ impl Reader {
 
     /// The page, after at least one slice.
     pub(crate) fn finish(mut self) -> ScanPage {
-        // The last folder is left to the next page, together with the unresolved keys in it.
+        // A page that measures folders is full only once it has begun one folder too many. That folder is
+        // left to the next page, together with the unresolved keys in it.
         if self.has_excess_folder()
             && let Some((folder, _)) = self.page.folders.pop()
         {
@@ -498,6 +501,7 @@ impl Reader {
                 return;
             }
         }
+        // Clients must not see the node's internal keys.
         if self.scan.hides(key) {
             return;
         }

@@ -326,6 +326,8 @@ impl SweepPart {
     }
 
     /// Lists a partition's collections at the snapshot's cut, each as a key whose version is its revision.
+    /// The partition stays uncovered if it has no pin, or if one of its collections may have been dropped
+    /// since.
     fn list_collections(&mut self, p: &Partition, work_left: &mut usize) {
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
         let scan = self.merge.scan();
@@ -400,7 +402,7 @@ impl SweepParts {
             }
             let Some(mut part) = self.0.pop_front() else { return };
             if !part.filter.prepare(ctx, part.merge.scan(), work_left) {
-                // The reply covers no partition.
+                // The filter is malformed, so the reply covers no partition.
                 let is_unfinished = false;
                 part.reply(ctx, is_unfinished);
                 continue;

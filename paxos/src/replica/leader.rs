@@ -5,6 +5,10 @@
 //! a *gap*, and gets the entries again. A *tick* is the caller's periodic timer. It *probes* a follower
 //! without progress with an empty `Accept`, and *pauses* a follower that is behind: that one gets no entries
 //! until it votes again.
+//!
+//! An entry's *cost* is its size plus the bytes that applying it processes. A durable leader sends entries
+//! before it has synced them, and *announces* its own vote afterwards (`announcement`). A joined partition
+//! has no leader role. Its *mirror* has what it knows of the shared log, which leads in its place.
 
 use super::{Outbox, Replica, Role};
 use crate::entries::Entries;
@@ -242,6 +246,7 @@ impl<C: Payload> Replica<C> {
         let mut is_alone = true;
         for f in l.followers.iter_mut().filter(|f| !process.is_dead(f.node.id)) {
             is_alone = false;
+            // `room` is `None` unless the link to the follower has a backlog.
             let (room, first) = (process.link_room(f.node.id), f.sent);
             let batch_bytes = room.map_or(usize::MAX, |room| room.batch_bytes).min(out.limits.batch_bytes);
             while f.sent < last && !f.is_paused {
@@ -304,7 +309,7 @@ impl<C: Payload> Replica<C> {
         self.update_chosen_by_all(process);
         let mut has_pending_work = self.is_serving() && self.notify_removed(out);
         // An entry that every follower has may still wait for this leader's own sync, and is announced after
-        // that.
+        // that. `written` is set only on a durable node.
         has_pending_work |=
             self.is_leader() && self.written.is_some() && self.synced_chosen() < self.log.last();
         let header = self.accept_header(process);
@@ -381,6 +386,8 @@ impl<C: Payload> Replica<C> {
         out.messages.push((f.node, header.accept(self.log.last(), Entries::new())));
     }
 
+    /// Records a follower's vote, sends what the follower lacks or now has room for, and decides what a
+    /// quorum has accepted.
     pub(super) fn on_accepted(
         &mut self,
         process: &mut ProcessState,
@@ -485,6 +492,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
+    /// What a follower's votes say about this leadership, and whether it learns the latest decision by
+    /// itself.
     pub(super) fn support_of(&self, f: &FollowerProgress) -> Support {
         let learns_chosen = self.learns(f, self.chosen);
         Support { promise_count: f.promise_count, check_id: f.check_id, learns_chosen }
@@ -503,6 +512,8 @@ impl<C: Payload> Replica<C> {
     /// Whether a quorum has confirmed this leader since leadership check `check_id` started. If so, the
     /// state machine is at least as recent as that check.
     pub fn is_confirmed(&self, process: &ProcessState, check_id: u64) -> bool {
+        // A follower that has voted under this ballot confirms it with a vote since the check began, or with
+        // a reply to the check in which its promise count is unchanged.
         let confirms = |id| {
             let Some(support) = self.support(process, id) else { return false };
             support

@@ -1,7 +1,8 @@
 //! The reads of `/v1/catalog` and `/v1/health`: what each selects, and the form of its response.
 //!
 //! The catalog has two sources: the keys of the collection `services` (`view.entries`), and the registry. A
-//! *node* is here Consul's word for a machine, and not a node of the ring.
+//! *node* is here Consul's word for a machine, and not a node of the ring. A request's `Selection` has a
+//! *scope*, which says what it reads, and a *form*, which is the shape of its JSON.
 
 pub(crate) mod index;
 pub(crate) mod json;
@@ -51,6 +52,7 @@ pub(crate) fn schema_of(form: Form) -> Schema {
     }
 }
 
+/// The response with what `selection` reads from `view`, reduced by the client's filter and parameters.
 pub(crate) async fn render(
     selection: &Selection,
     view: &View,
@@ -60,6 +62,7 @@ pub(crate) async fn render(
 ) -> Result<Response<Body>, Error> {
     if selection.form == Form::ServiceTags && params.node_meta.is_empty() && params.filter.is_none() {
         // Every watcher of the catalog asks for this after each change, so it builds no instances.
+        // `one_per_tags` has one representative for each service name and list of tags.
         let entries =
             view.entries.one_per_tags.iter().map(|entry| (&entry.service, &entry.stored.record.tags));
         let servers = servers(selection, view);
@@ -86,6 +89,7 @@ pub(crate) async fn render(
         Form::Nodes => {
             list(near_first(nodes(&machines, &all), params, |node| &node.0.name), node, filter, params).await
         }
+        // For an unknown node, this form is `null` as a whole, and the next is an object of `null` members.
         Form::NodeWithServiceMap => {
             let node = nodes(&machines, &all).pop().map(node);
             let kept = filter.keep(all, json::service).await?;
@@ -125,6 +129,7 @@ fn nodes<'a>(
     machines: &[&'a Machine],
     instances: &[&'a Instance],
 ) -> Vec<(&'a Machine, Option<&'a Instance>)> {
+    // The map keeps the last item of each name, so the instances come last, and in reverse.
     let with_instances = instances.iter().rev().map(|i| (&*i.machine, Some(*i)));
     let all = machines.iter().map(|machine| (*machine, None)).chain(with_instances);
     all.map(|node| (&node.0.name, node)).collect::<BTreeMap<_, _>>().into_values().collect()

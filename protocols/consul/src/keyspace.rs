@@ -68,6 +68,8 @@ impl<'a> Keyspace<'a> {
         if session.record.owner.as_ref().is_some_and(|owner| owner != self.caller.name()) {
             return Ok(self.authorize_write(Scope::All)?);
         }
+        // The session's own record is exempt from the check. Any other record on its lease needs the
+        // permission for the key to which it belongs, which `key_of` gives.
         let (as_caller, record) =
             (self.collections().on_behalf_of(self.caller.clone()), layout::session_key(&session.id));
         let key_of =

@@ -1,6 +1,10 @@
 //! Consistency modes and blocking queries of the catalog.
 //!
 //! A blocking query waits for the node's catalog to change, so it costs the ring nothing while it waits.
+//!
+//! A `View` is the node's copy of two collections: `services` (the field `entries`) and the registry. The
+//! *index* that clients send and get combines both revisions (`catalog::index`), and `Floor<2>` is the index
+//! floor of both.
 
 use crate::catalog::index::Indexing;
 use crate::endpoint::Selection;
@@ -40,8 +44,11 @@ pub(crate) async fn read(
     };
     let (mut view, ()) = tokio::try_join!(view_for(api, consistency), sync_floor)?;
     // A stale view that may be behind the client's index tries to catch up. Once the registry is in use, any
-    // index may be ahead: another node may be ahead in one collection and behind in the other.
+    // index may be ahead: another node may be ahead in one collection and behind in the other. An unused
+    // registry has the revision 1.
     let may_lag = params.index > view.entries.revision() || params.index > 0 && view.registry.revision() > 1;
+    // A view of age zero is current already, and one that `is_stale` has lost contact with a quorum. If
+    // catching up fails, the old view still satisfies a stale query.
     if may_lag
         && !view.age.is_zero()
         && !view.is_stale()
@@ -51,6 +58,8 @@ pub(crate) async fn read(
     }
     let changed_at = selection.changed_at(&view);
     let before = indexing(floor, selection, &view, Duration::ZERO).await;
+    // A query blocks if its index includes the result's last change, or is one that this ring has not
+    // reached.
     if !before.blocks(params.index) {
         if before.is_uncertain(params.index) {
             sleep(UNCERTAIN_PAUSE.min(params.wait)).await;
@@ -62,7 +71,8 @@ pub(crate) async fn read(
         view = wait_for_change(api, caller, selection, params, changed_at).await?;
     }
     if !view.is_complete(selection.service()) {
-        // A client would take a missing instance for one that has gone.
+        // Some instances did not fit into the node's copy. A client would take a missing instance for one
+        // that has gone.
         return Err(Error::catalog_too_large());
     }
     let after = indexing(floor, selection, &view, consistency.index_patience(view.age)).await;
@@ -76,6 +86,9 @@ async fn indexing(floor: &Floor<2>, selection: &Selection, view: &View, patience
     Indexing::new(view.revisions(), selection.changed_at(view), Revisions { entries, registry })
 }
 
+/// Waits until the result has changed after `changed_at`, the client's wait has ended, or the node shuts
+/// down. Meanwhile it checks regularly that the caller is still authorized, and that the node's copy is
+/// recent enough. If the copy is not, the wait ends with a new read.
 async fn wait_for_change(
     api: &Api,
     caller: &Caller,
@@ -83,6 +96,7 @@ async fn wait_for_change(
     params: &Params,
     changed_at: Revisions,
 ) -> Result<View, Error> {
+    // The waiting call is charged to the budget. It keeps 0 bytes of keys.
     let _waiter = api.account().reserve_waiter(0)?;
     let (catalog, consistency) = (api.catalog(), params.catalog_consistency());
     // Any change ends the wait, so a client whose index is from an earlier ring sees the next change.
@@ -120,6 +134,8 @@ async fn view_for(api: &Api, consistency: Consistency) -> Result<View, Error> {
 /// core, where users would take turns, so a large response waits for a slot of the node's budget instead.
 pub(crate) async fn await_turn(api: &Api, bytes: usize) -> Result<(), Error> {
     if bytes > offload::INLINE_PARSE_BYTES_MAX {
+        // `true` selects the slots of stale reads, which no call holds while it waits for a quorum. The wait
+        // is repeated for as long as the client's deadline allows.
         let _slot = loop {
             match api.account().enter(Work::Page, true).await {
                 Err(_) if api.account().may_wait_again() => {}

@@ -180,6 +180,8 @@ impl Dashboard {
         response
     }
 
+    /// Starts an event stream, which holds one of the node's slots for viewers. `false` says that it is no
+    /// stale read.
     fn events(self: Arc<Self>, placement: live::Placement) -> Response<Body> {
         let Some(slot) = self.api.account().try_enter(Work::Viewer, false) else {
             return respond(503, "text/plain; charset=utf-8", "too many dashboards are open on this node\n");
@@ -228,6 +230,7 @@ impl Dashboard {
         }
         match verb {
             "user" => (200, user),
+            // The recent samples of the nodes' metrics, which are unrelated to the history of keys.
             "history" => {
                 let history = &self.api.info().history;
                 let node = query.and_then(|q| q.strip_prefix("node=")).filter(|n| !n.is_empty());
@@ -320,6 +323,7 @@ impl Dashboard {
             Err(report) => return refused(&report),
         };
         let account = self.api.account();
+        // A form is not parsed into a tree, so only the copies of its text need memory.
         let held = account.with_room(|| account.hold_text(body.len(), 0)).await;
         let form = match core::str::from_utf8(&body)
             .map_err(|e| forms::malformed(e.to_string()))
@@ -337,6 +341,8 @@ impl Dashboard {
         Ok(formats::location::to_json(key, &self.api.locate(key).await.map_err(|e| api_error_json(&e))?))
     }
 
+    /// Makes this node leave its ring, without forcing that. `clean` says whether it has handed over all its
+    /// data.
     async fn leave(&self) -> Answer {
         let is_clean = self.api.leave_ring(false).await.map_err(|e| api_error_json(&e))?;
         Ok(json!({ "left": true, "clean": is_clean }))

@@ -79,11 +79,15 @@ impl Etcd {
     ) -> Option<String> {
         let checks = readiness.checks().await;
         let mut failed = checks.into_iter().filter(|check| !check.is_ok);
+        // A node whose event loop hangs, or that is in no ring, cannot answer the other questions. After
+        // that, the order is etcd's: alarms, the leader, and then the other checks of readiness.
         if let Some(check) = failed.clone().find(|check| matches!(check.name, "loop" | "joined")) {
             return Some(if shows_reasons { check.reason } else { check.name.to_owned() });
         }
         let is_liveness = has(query, "serializable=true");
         if !has(query, "exclude=NOSPACE") {
+            // The summary shows whether the key space is at its quota. It needs a leader, for which a
+            // liveness check does not wait long.
             let summary = match is_liveness {
                 true => timeout(LIVENESS_SUMMARY_TIMEOUT, self.summary()).await.ok().flatten(),
                 false => self.summary().await,

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! 1. Messages are sent in FIFO order, and the final status after all of them.
-//! 2. Queued bytes are bounded. Events arrive with a *grant*, which counts them towards the node's memory.
-//!    The queue holds a grant for the rest.
+//! 2. Queued bytes are bounded. Events arrive with a grant for their memory, and the queue holds a grant for
+//!    the messages around them.
 //! 3. Large events are shared, not copied, however many clients receive them.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -93,6 +93,7 @@ impl OutboxState {
             }
             frame.put(events);
         }
+        // The grant has paid for the queue's capacity, so both are given up together.
         if self.messages.is_empty() && self.grant.take().is_some() {
             (self.messages, self.is_over_budget) = (VecDeque::new(), false);
         }
@@ -125,6 +126,7 @@ impl Outbox {
         if state.messages.len() > PREPAID_MESSAGES {
             let bytes = state.messages.capacity() * size_of::<QueuedResponse>();
             let grant = state.grant.get_or_insert_with(|| self.account.grant(Class::Events));
+            // The message is queued already, so its memory is counted even if the budget refuses it.
             state.is_over_budget |= grant.resize(bytes).is_err();
             grant.force(bytes);
         }

@@ -73,6 +73,7 @@ pub(crate) fn prepare_edit(edit: v1::EditRequest, operations_max: usize) -> Resu
     Ok(leases.into_edit(txn))
 }
 
+/// Without a view, as in a list of all leases, only the ID is set.
 fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
     let view = view.unwrap_or(LeaseView { ttl_s: 0, remaining_ms: 0, keys: Vec::new() });
     let text = |k: &Key| String::from_utf8_lossy(k.as_bytes()).into_owned();
@@ -263,6 +264,7 @@ impl Service for GrpcApi {
         Ok(Response::new(self.release_lock(r.into_inner()).await?))
     }
 
+    // tonic gets an empty stream, which `encoded_stream` replaces with the real body.
     type WatchStream = tokio_stream::Empty<Result<v1::WatchResponse, Status>>;
 
     async fn watch(&self, r: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
@@ -274,6 +276,7 @@ impl Service for GrpcApi {
         self.account().charge_to_collection(&name);
         let waiter = self.account().reserve_waiter(span.wire_bytes()).map_err(ApiError::from)?;
         let filter = r.filter.map(|filter| self.compile_filter(Some(&name), filter)).transpose()?;
+        // A filter needs the previous values, to tell when a key stops matching.
         let watch = self.collections().watch(&name, span, from, r.shows_before || filter.is_some()).await;
         let watch = watch.map_err(|t| collection_error(&name, t))?;
         Ok(encoded_stream::spawn(self, waiter, move |api, responses| async move {
@@ -371,6 +374,7 @@ impl GrpcApi {
                 (old, new) if old != new => return gone(),
                 _ => {}
             }
+            // The outer error means that no event has come within `PROGRESS_INTERVAL`.
             let next = match next {
                 Ok(Ok(next)) => next,
                 Ok(Err(end)) => return collection_error(name, end),

@@ -89,7 +89,8 @@ impl WatchedFile {
         self.last_read.clone_from(&read);
         let path = self.path.display().to_string();
         Some(read.and_then(|bytes| UsersFile::parse(&bytes, &path)).and_then(|file| {
-            // A file from which `kvnode user` has removed the last user still has the token of the nodes.
+            // A file from which `kvnode user` has removed the last user still has the token of the nodes, so
+            // it is not refused as empty here.
             if file == UsersFile::default() {
                 return Err(unusable_file(&path, "it is empty".to_owned(), "copy it to this node again"));
             }
@@ -115,6 +116,7 @@ impl LocalSources {
         settings: &Settings,
         secrets: Option<Arc<LoadedSecrets>>,
     ) -> Result<Option<LocalSources>, Diagnostic> {
+        // With the empty directory, a relative path starts at the working directory.
         let root = settings.root_token.as_ref().map(|source| source.token(Path::new(""))).transpose()?;
         let root_file = if let Some(RootTokenSource::File(path)) = &settings.root_token {
             Some(path.clone())
@@ -161,6 +163,7 @@ impl LocalSources {
                 (self.users.file, has_changed) = (Some(file), true);
             }
         }
+        // These two files are read on every call, so an error is logged only if it differs from the last one.
         if let Some(read) = self.root_file.as_deref().map(RootToken::read) {
             let error = read.as_ref().err().cloned();
             error.iter().filter(|_| error != self.root_error).for_each(warn);

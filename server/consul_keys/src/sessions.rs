@@ -29,6 +29,8 @@ pub async fn create<B: Backend>(
     let stored = async {
         let mut txn = Txn::default();
         if let Some(delay) = record.delay() {
+            // The guard record keeps the delay lease from being empty, because any writer may revoke an empty
+            // lease.
             record.delay_lease = backend.grant(ttl_s + delay.ttl_s()).await?.0;
             txn.success.push(put(
                 layout::guard_key(id),
@@ -40,7 +42,8 @@ pub async fn create<B: Backend>(
         backend.edit(CollectionEdit::Txn(txn)).await
     };
     let Err(error) = stored.await else { return Ok(()) };
-    // The client does not learn the ID, so it cannot end the leases, which may have no TTL.
+    // The client does not learn the ID, so it cannot end the leases, which may have no TTL. They are revoked
+    // here as far as that works, and the original error is returned either way.
     for lease in [lease, LeaseId(record.delay_lease)].into_iter().filter(|lease| *lease != LeaseId::NONE) {
         if backend.edit(CollectionEdit::Revoke { lease }).await.is_err() {
             break;
@@ -64,12 +67,13 @@ pub async fn renew<B: Backend>(backend: &B, session: &Session) -> Result<bool, B
 
 /// Ends a session, and in the same step its locks.
 ///
-/// A full collection or node refuses the new lease for their lock delay. This then returns the time after
-/// which the caller is to revoke the session's delay lease. If that fails too, each delay starts with the
-/// next attempt to lock its key.
+/// The delay of those locks then starts on a new lease, and the result is `None`. If that fails, as in a full
+/// collection or node, the result is the time after which the caller is to revoke the session's delay lease.
+/// If that fails too, each delay starts with the next attempt to lock its key.
 pub async fn destroy<B: Backend>(backend: &B, session: &Session) -> Result<Option<Duration>, B::Error> {
     let revoked = backend.edit(CollectionEdit::Revoke { lease: session.lease }).await?;
     let Some(delay) = session.record.delay() else { return Ok(None) };
     let started = start_delays(backend, delay, LeaseId(session.record.delay_lease)).await;
+    // `revoked` is `None` if the session had ended before this call.
     Ok((revoked.is_some() && started.is_err()).then(|| Duration::from_millis(delay.delay_ms)))
 }

@@ -1,7 +1,8 @@
 //! Writes a backup into a destination, and reads it back.
 //!
-//! An upload that was not published may still be a good backup. Its writer may have died at the last step,
-//! and a bucket of 0.6 that was replicated or undeleted has the `.partial` objects of all its backups.
+//! A full backup `NAME` has an entry `NAME.partial` while it is being uploaded, and is *published* by its
+//! receipt. An upload that was not published may still be a good backup. Its writer may have died at the last
+//! step, and a bucket of 0.6 that was replicated or undeleted has the `.partial` objects of all its backups.
 //!
 //! Invariants:
 //! 1. A file is published only after it was read and verified.
@@ -54,7 +55,7 @@ pub(crate) enum Unsettled {
 
 impl Transfer<'_> {
     /// Stores, verifies and publishes a backup. Returns `None`, and leaves nothing, if it has the digest
-    /// `unwanted`.
+    /// `unwanted`. That is the digest of the previous backup, so that unchanged data is not stored again.
     pub(crate) fn store(
         self,
         name: &str,
@@ -67,6 +68,7 @@ impl Transfer<'_> {
         match &uploaded {
             Ok(Some(_)) => self.storage.publish(name)?,
             Ok(None) => _ = self.storage.discard(name),
+            // `true` marks the upload as obsolete, because its writer is this call, which has given up.
             Err(_) => _ = self.settle(name, true),
         }
         uploaded
@@ -101,6 +103,7 @@ impl Transfer<'_> {
             fix: e.carried().map_or("check the destination's storage", |d| &d.fix).to_owned(),
             ..e.diagnose("the new backup")
         };
+        // A delta needs no entry `NAME.partial`, because it never counts without its receipt.
         let upload = if is_delta(name) {
             self.storage.create_unmarked(name, bytes_estimate)?
         } else {
@@ -148,6 +151,7 @@ impl Transfer<'_> {
         let settled = match self.verify_stored(file) {
             Ok(_) => storage.publish(name),
             Err(e) if DAMAGE.contains(&e.code) => storage.delete(file).and_then(|()| storage.discard(name)),
+            // The file may be intact, but this node cannot verify it.
             Err(e) if [errors::BACKUP_KEY_MISSING, errors::BACKUP_NEWER].contains(&e.code) => Ok(()),
             Err(e) => return Err(Unsettled::Unreadable(e)),
         };
@@ -183,6 +187,7 @@ impl Transfer<'_> {
         let is_delta = reader.header().is_some_and(Header::is_delta);
         while let Some(block) = reader.next_block()? {
             // Each backup measures the times of expiry again, so they differ a little even in an idle ring.
+            // The digest therefore covers the full TTLs instead.
             let block = if is_delta {
                 block
             } else {

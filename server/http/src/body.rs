@@ -75,6 +75,8 @@ impl ClientBody {
                 return Err(BodyError::TooLong(bytes_max));
             } else if needed > bytes.capacity() {
                 let capacity = needed.max(bytes.len() + bytes.len() / 2);
+                // The keys are not known yet, so the call counts towards a separate tenant for its user's
+                // uploads.
                 if offload::is_large(capacity) {
                     self.account.charge_to_uploads();
                 }
@@ -83,11 +85,13 @@ impl ClientBody {
                 bytes.reserve_exact(capacity - bytes.len());
             }
             bytes.extend_from_slice(&core::mem::take(&mut data));
+            // This also restarts the timer for `SILENCE_MAX`.
             self.set_prepaid(bytes.capacity() - bytes.len());
             let next = timeout_at(began + time_max(bytes.len()), poll_fn(|context| self.poll_data(context)));
             let Some(next) = next.await.map_err(|_| BodyError::Late(TIME_MAX))? else { break };
             data = next?;
         }
+        // The account keeps the bytes charged after the grant is dropped.
         grant.hand_over();
         offload::charge(bytes.len()).await;
         Ok(bytes.into())
@@ -102,6 +106,7 @@ impl ClientBody {
     }
 
     pub(crate) fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, BodyError>>> {
+        // An HTTP/1 frame of trailers counts as empty data.
         let data = match &mut self.source {
             Source::Http1(body) => Pin::new(body)
                 .poll_frame(context)

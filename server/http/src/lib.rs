@@ -113,6 +113,7 @@ impl ClientServer {
         protocols: &[Constructor],
         shutdown: CancellationToken,
     ) -> io::Result<ClientServer> {
+        // Streams such as watches end with this token, at the shutdown or as soon as the node begins to exit.
         let info = Arc::new(ServerInfo { shutdown: shutdown.child_token(), ..info });
         let (drain, streams) = (info.drain.clone(), info.shutdown.clone());
         task::spawn(async move {
@@ -257,6 +258,7 @@ impl ClientServer {
             tokio::time::sleep(FIRST_BYTE_AT_SHUTDOWN).await;
         };
         let rotations = RotationWatch::new(self.api.info().tls());
+        // This completes if too many connections have sent nothing, and this one has to make room.
         let evicted = self.idle.enter(self.admission.free());
         let detected_stream = tokio::select! {
             () = too_late => None,
@@ -264,7 +266,9 @@ impl ClientServer {
             detected_stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.negotiate(stream, key_space)) => detected_stream.ok().flatten(),
         };
         let Some(((version, stream), identity)) = detected_stream else { return };
-        // Only a connection that has sent something takes a slot.
+        // Only a connection that has sent something takes a slot, which counts towards the limit on
+        // connections. With `over_limit`, it stays open briefly so that its calls can be rejected. Cancelling
+        // `closing` evicts it.
         let (info, closing) = (self.api.info(), self.shutdown.child_token());
         let accounts = Arc::new(Connection::with_audit(&info.budget, info.access.audit_source(from)));
         let Some((slot, over_limit)) = self.admission.admit(&accounts, &closing).await else {
@@ -282,6 +286,8 @@ impl ClientServer {
         if version == HttpVersion::Http2 {
             return with_close_deadline(&router, http2::serve(stream, Arc::clone(&router), core)).await;
         }
+        // A protocol that claims the connection serves it on this thread. It returns the stream if the slow
+        // path has to serve the rest. A client that is not accepted, as for lack of TLS, gets no fast path.
         let claimed = self.protocols.iter().find(|protocol| protocol.claims_http1(stream.first()));
         let rest = match claimed.filter(|_| router.client.identity.is_accepted()) {
             Some(protocol) => {
@@ -353,7 +359,7 @@ async fn with_close_deadline<T: Default>(
     }
 }
 
-/// Keeps gRPC load balancers off an exiting node; none if the connection was refused.
+/// Keeps gRPC load balancers off an exiting node. Returns `None` if it has refused the connection.
 ///
 /// They reconnect right after GOAWAY, and send calls to every connection on which the server's SETTINGS have
 /// arrived. Without SETTINGS their attempt fails, and they use the other endpoints. A client that sends a

@@ -2,7 +2,8 @@
 //! `kvnode.v1` share it.
 //!
 //! Invariants:
-//! 1. A response is converted in place, without a tree, and its text is reserved before it grows.
+//! 1. A response is converted straight from its encoding, without a tree. The memory for its text is taken
+//!    from the budget before the text grows.
 //! 2. A stream is converted only as fast as its client reads it.
 //!
 //! Source: protobuf's "ProtoJSON Format", with the field names of the `.proto` files. The exception is
@@ -35,12 +36,12 @@ pub struct Options {
     pub ignores_unknown_fields: bool,
     /// A response includes the fields that are 0, false or empty.
     pub writes_defaults: bool,
-    /// The ends of the full names of fields that a request must not omit, or give as an empty message, each
-    /// with the error's text. A member of a `oneof` is never required.
+    /// The fields that a request must not omit, or give as an empty message. Each is a suffix of the field's
+    /// full name, with the error's text. A member of a `oneof` is never required.
     pub required_fields: &'static [(&'static str, &'static str)],
     /// The full names of fields of bytes that may also be given as a UUID.
     pub uuid_fields: &'static [&'static str],
-    /// The full names of messages that have further members in a response.
+    /// The full names of messages whose JSON in a response gets members that are no fields of the message.
     pub extended_messages: &'static [(&'static str, ExtraMembers)],
 }
 
@@ -66,6 +67,7 @@ impl Transcoder {
     /// A transcoder for the messages of an encoded `FileDescriptorSet`.
     pub fn new(descriptors: &[u8], options: Options) -> io::Result<Transcoder> {
         let mut files = FileDescriptorSet::decode(descriptors)?;
+        // The comments and positions of the `.proto` files are not needed, and would only take memory.
         files.file.iter_mut().for_each(|file| file.source_code_info = None);
         let descriptors = DescriptorPool::from_file_descriptor_set(files).map_err(io::Error::other)?;
         Ok(Transcoder { descriptors, options })

@@ -258,8 +258,8 @@ impl NodeTls {
         self.connect_as(true, addr, socket).await
     }
 
-    /// Like [`NodeTls::connect`]. A node that is in no ring says so, because its failure must not make the
-    /// other side unready.
+    /// Like [`NodeTls::connect`]. A node that is in no ring says so, because the other side must not report
+    /// itself as unready when a handshake fails that is not with a member.
     pub(crate) async fn connect_as(
         &self,
         is_member: bool,
@@ -289,6 +289,7 @@ impl NodeTls {
         let this = Arc::clone(self);
         // The files on disk may be unreadable, and `status` must still reach the other nodes to report that.
         let builder = builder.tls_credentials(move || Ok(this.current().credentials.clone()));
+        // A node may have any address, so only its certificate's issuer is verified, and not its host name.
         builder.danger_skip_host_verification(true).falls_back_to_plain(self.accepts_plain())
     }
 }

@@ -1,5 +1,8 @@
 //! Protocol-neutral access to collections, used by the etcd API, the native API and the dashboard.
 //!
+//! A *hub* is this node's one subscription to a collection, which all its watchers share. A *slot* is here
+//! the budget's permission for one expensive read.
+//!
 //! Invariants:
 //! 1. A range is read at a single revision, however many pages it takes.
 //! 2. "Not applied" and "outcome unknown" are kept apart: see [`CollectionError`].
@@ -50,7 +53,7 @@ use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 
 /// The most work that one page of a range may cause at the leader.
 const PAGE_BUDGET: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
-/// The largest page of a range with a limit. A range without a limit may always be this large.
+/// The largest page of a range with a limit. No handle refuses a range without a limit below this size.
 pub const RANGE_BYTES_MAX: usize = 64 << 20;
 /// Attempts to read a range whose revision is compacted during the read.
 const ATTEMPTS_MAX: usize = 3;
@@ -201,9 +204,11 @@ impl Collections {
 
     /// Changes a collection.
     pub async fn edit(&self, collection: &Key, edit: CollectionEdit) -> Result<EditResult, CollectionError> {
+        // This transaction also grants leases, and is repeated with other IDs if one of them is taken.
         if let CollectionEdit::GrantingTxn(granting) = edit {
             return Box::pin(self.edit_granting(collection, granting)).await;
         }
+        // A transaction that only reads can be split into several reads if it is too large for one step.
         let read_only = read_only_txn(&edit).cloned();
         match (self.propose(collection, edit).await, read_only) {
             (Err(CollectionError::Store(StoreError::TooLarge)), Some(txn)) => {
@@ -274,7 +279,7 @@ impl Collections {
             let lease = id.unwrap_or_else(|| new_id(random));
             match self.propose(collection, grant(lease)).await {
                 Err(CollectionError::Store(StoreError::LeaseExists)) if id.is_none() => {}
-                // Clients treat ID 0 as "no lease".
+                // Clients treat ID 0 as "no lease", so another ID is drawn, as for one that is taken.
                 Ok(_) if lease == LeaseId::NONE && id.is_none() => {}
                 edited => return Ok((lease, edited?)),
             }
@@ -283,6 +288,8 @@ impl Collections {
 
     /// Runs a query. Of a range it returns one page, and of leases and their keys the whole list.
     pub async fn query(&self, collection: &Key, query: Query) -> Result<QueryResult, CollectionError> {
+        // A caller without the permission for the whole collection has to be checked against each lease's
+        // keys.
         if self.depends_on_lease_keys(collection, &query) {
             return self.query_leases(collection, query).await;
         }
@@ -399,6 +406,7 @@ impl Collections {
         span: &KeyRange,
     ) -> Result<(Arc<WatchHub>, u64), CollectionError> {
         self.check_range_permission(collection, span)?;
+        // The default caller is the node itself, which may read the revision of the whole collection.
         self.on_behalf_of(Caller::default()).subscribe(collection).await
     }
 

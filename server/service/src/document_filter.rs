@@ -64,7 +64,8 @@ pub fn parse_order(field: &str) -> Result<Selector, Diagnostic> {
 }
 
 impl Api {
-    /// Compiles a client's filter for a collection, or for the plain keys, if it may read any key there.
+    /// Compiles a client's filter for a collection, or for the plain keys, provided that the caller may read
+    /// at least some keys there.
     pub fn compile_filter(
         &self,
         collection: Option<&Key>,
@@ -72,6 +73,7 @@ impl Api {
     ) -> Result<DocumentFilter, ApiError> {
         match collection {
             Some(name) => self.handle.caller().authorize(Permission::ReadIn(name, Scope::Any))?,
+            // Only the error matters, which says that no prefix is readable.
             None => drop(self.readable_prefixes("")?),
         }
         let parameter = |(name, value): (String, v1::Value)| match value_from_wire(Some(value)) {
@@ -129,6 +131,7 @@ impl DocumentFilter {
             )
             .into());
         }
+        // Small values are filtered without any wait, so a long series of them has to yield to other tasks.
         tokio::task::coop::consume_budget().await;
         Ok(offload::convert_if_large(account, work_bytes, move || compiled.filter.matches(&value)).await)
     }
@@ -145,7 +148,8 @@ impl DocumentFilter {
             if self.0.skips_consul_records && event.current.key.as_bytes().contains(&0) {
                 continue;
             } else if !self.item_matches(account, Some(&event.current)).await? {
-                // A previous value that is compacted may have matched.
+                // The event is dropped if the key did not match before either. A previous value that is
+                // compacted may have matched, so that event becomes a deletion too.
                 if !event.lacks_previous() && !self.item_matches(account, event.previous.as_ref()).await? {
                     continue;
                 }

@@ -74,6 +74,7 @@ impl Api {
         self.handle.caller().authorize(Permission::Administer("index"))?;
         let key = record_key(index)?;
         let records = self.ring_collection().sync().await?;
+        // A standby or a demoted ring refuses the change.
         records.check_not_following()?;
         let existed = records.get(key.as_bytes()).is_some();
         if existed == is_defined {

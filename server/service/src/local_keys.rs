@@ -66,6 +66,8 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
     let (mut scanned, mut bytes, mut after) = (0, 0, None);
     let next = |p: Position| p.checked_add(1).filter(|n| *n <= filter.last);
     loop {
+        // The range is widened to whole cells, so that where the scan stops does not reveal a position within
+        // one.
         let (from, to) = (filter.first & !filter.cell_mask, filter.last | filter.cell_mask);
         let request = Request::Scan { from, to, after: after.take() };
         let reply = match handle.request(request).await {
@@ -89,8 +91,8 @@ async fn scan(handle: &NodeHandle, filter: &KeyFilter, is_virtual: bool) -> Resu
             Some(h)
                 if has_more && scanned >= SCANNED_MAX && h.position & !filter.cell_mask > filter.first =>
             {
-                // The next call resumes at the start of this key's cell. The condition above ensures
-                // progress.
+                // Enough keys were scanned, so the next call resumes at the start of this key's cell. That
+                // start must be after `first`, or the calls would make no progress.
                 found.next = Some(h.position & !filter.cell_mask);
                 return Ok(found);
             }
@@ -112,6 +114,8 @@ impl Api {
             keys_max: usize::try_from(request.keys_max).unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX),
         };
         caller.authorize_listing(filter.prefix.as_bytes())?;
+        // The core's scan needs the permission for all keys, so it runs as the node itself, the default
+        // caller. Only the keys with the authorized prefix are returned.
         let mut handles = vec![self.handle.on_behalf_of(Caller::default())];
         if let Some(nodes) = &self.info.virtual_nodes {
             handles.extend(nodes.handles());

@@ -61,8 +61,11 @@ pub async fn follow(api: Api) {
     }
 }
 
+/// Waits until the node is a member of a ring that awaits no restore, and then applies every change of its
+/// users.
 async fn follow_records(api: &Api) {
     let access = &api.info.access;
+    // A node that starts over must not keep the users of its previous ring.
     access.forget_ring_users();
     let ring = loop {
         match api.node_status().await {
@@ -92,6 +95,7 @@ async fn follow_records(api: &Api) {
 /// Whether no partition is being restored, and the node's copy of the ring's own collection is newer than any
 /// restore.
 async fn has_copy_of_open_ring(api: &Api) -> bool {
+    // A listing reads every partition, and so fails while any of them is being restored.
     api.first_keys(1).await.is_ok() && api.ring_collection.sync().await.is_ok()
 }
 
@@ -191,7 +195,8 @@ impl Api {
         Ok(())
     }
 
-    /// Like [`Api::authorize_user_management`], but without an error or a line in the log.
+    /// Like [`Api::authorize_user_management`], but without an error or a line in the log. The empty prefix
+    /// stands for all keys.
     pub fn may_manage_users(&self) -> bool {
         let caller = self.handle.caller();
         caller.is_user() && caller.may(Permission::Write(&[])) && caller.may(Permission::Administer(""))
@@ -200,6 +205,7 @@ impl Api {
     /// Checks that the caller may read and change the ring's users. `what` names the action for the log.
     pub fn authorize_user_management(&self, what: &'static str) -> Result<(), Diagnostic> {
         let caller = self.handle.caller();
+        // A client is no user if the node requires no login.
         if !caller.is_user() {
             return Err(Diagnostic::new(
                 errors::LOGIN_NOT_REQUIRED,

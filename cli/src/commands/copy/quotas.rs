@@ -13,8 +13,8 @@ pub(super) fn of(summary: &CollectionSummary) -> CollectionQuota {
     CollectionQuota { bytes: summary.quota_bytes, keys: summary.quota_keys }
 }
 
-/// Gives a collection its quotas. Returns whether the destination has them, and not another one that was
-/// kept.
+/// Gives a collection the limits in `quota`, and leaves its other limits alone. Returns false if the
+/// destination has a different value for one of them, which is kept unless `overwrites` is set.
 async fn copy_one(to: &Client, name: &str, quota: CollectionQuota, overwrites: bool) -> Result<bool, Error> {
     let present = match to.describe_collection(name).await {
         Err(Error::NotFound(_)) => CollectionQuota::NONE,

@@ -99,7 +99,8 @@ impl Sink {
         } else {
             Place { is_first, is_last, ring: self.ring.as_deref() }
         };
-        // Escaping them as in JSON is right for CSV too, whose lines have such characters only inside JSON.
+        // Control characters are escaped, because some terminals obey them. JSON's escapes are right for CSV
+        // too, whose lines have such characters only inside JSON.
         let mut line = escape_json_controls(self.layout.format(record, place));
         if is_first {
             line.insert_str(0, &self.layout.header(place));
@@ -107,6 +108,7 @@ impl Sink {
         self.write_text(&if self.is_terminal { escape_for_terminal(line.as_bytes()) } else { line })
     }
 
+    /// Keeps the text back if there is a spool with room for it. Otherwise the spool is released first.
     fn write_text(&mut self, text: &str) -> Result<(), Diagnostic> {
         if let Some(spool) = &mut self.spool
             && spool.push(text.as_bytes()).map_err(|e| temporary_unwritable(&e))?
@@ -142,6 +144,8 @@ impl Sink {
     }
 }
 
+/// Opens the output. For a regular file, that is a temporary file beside it, which is returned with the final
+/// path.
 fn create(path: &Path) -> io::Result<(File, Option<(TempPath, PathBuf)>)> {
     if path.as_os_str() == "-" || path.as_os_str() == "/dev/stdout" {
         return Ok((io::stdout().as_fd().try_clone_to_owned()?.into(), None));

@@ -34,7 +34,8 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Whether this version of a record's key is known to expire at another time than the record.
+    /// Whether this version of a record's key is known to expire at another time than the record. The preview
+    /// collects the TTLs, so after it they are known only for keys that have not changed since.
     fn has_other_ttl(&self, record: &Record, version: u64) -> bool {
         (self.is_dry_run || !self.has_changed(&record.key, version))
             && self.expiring.as_ref().is_some_and(|live| live.differs(record, version))
@@ -109,6 +110,7 @@ impl Batch {
         self.tasks.push(Task { line, record, replaces: None, side_records: SideRecords::default() });
     }
 
+    /// Imports the records in rounds of reading and writing, and adds what happens to each to `counts`.
     pub(super) async fn import(
         self,
         client: &Client,
@@ -119,6 +121,7 @@ impl Batch {
         let mut tasks = self.tasks;
         let collection = tasks.first().and_then(|task| task.record.collection.clone());
         if expects_new_keys && collection.is_none() && !policy.is_dry_run {
+            // A key that the preview has not seen as absent (version 0) is read first.
             let (others, new): (Vec<Task>, _) =
                 tasks.into_iter().partition(|task| policy.has_changed(&task.record.key, 0));
             tasks = create_plain(client, new, counts).await;
@@ -178,6 +181,7 @@ fn plan(task: Task, present: Option<Entry>, policy: &Policy, counts: &mut Counts
         Some(replaced) if is_equal => counts.count_written(replaced),
         None if is_equal => counts.unchanged += 1,
         _ if policy.has_changed(&task.record.key, version) => counts.count_changed(&task.record.key),
+        // The key has another value, which stays without `--overwrite`.
         _ if version != 0 && !policy.overwrites => {
             let first_kept = Some((task.line, errors::key_text(&task.key())));
             counts.add(Counts { kept: 1, first_kept, ..Counts::default() });
@@ -311,6 +315,7 @@ async fn write_collection(
         let Record { key, value, ttl, flags, .. } = task.record.clone();
         // Keys with the same TTL in seconds share a lease.
         let seconds = ttl.map_or(0, |ttl| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0));
+        // A key that a Consul session has locked must keep its lease. The lease 0 means none.
         let (lease, ttl) = match task.side_records.held_lease() {
             Some(held) => (held, None),
             None => (0, (seconds > 0).then(|| Duration::from_secs(seconds))),
@@ -330,6 +335,7 @@ async fn write_collection(
         };
         culprit.map_or(report.clone(), |task| task.failed(report))
     })?;
+    // The writes have met a conflict, or their outcome is unknown.
     if applied.is_none() {
         return Ok(tasks);
     }

@@ -32,6 +32,8 @@ impl Job<'_> {
             );
             return Err(usage("nothing was restored", cause, "omit --with-users and --only-users"));
         }
+        // This call only tests whether the ring requires a login, and whether the caller may manage its
+        // users.
         let request = v1::ListUsersRequest { name: ring_users::ROOT.to_owned(), ..Default::default() };
         self.client.list_users(request).await.map(drop).map_err(diagnose).map_err(|mut report| {
             if !self.flags.only_users {
@@ -47,11 +49,13 @@ impl Job<'_> {
         all.flatten().filter(|record| record.key.starts_with(prefix)).collect()
     }
 
-    /// Loads either the users and roles, or else the indexes and the rules of the history.
+    /// Loads the users and roles if `users` is true, and otherwise the indexes and the rules of the history.
     async fn load_records(&self, users: bool) -> Result<v1::LoadRingRecordsResponse, Diagnostic> {
         let kinds: &[&[u8]] =
             if users { &[ring_users::PREFIX.as_bytes()] } else { &[INDEX_PREFIX, HISTORY_PREFIX] };
         let mut wanted: Vec<_> = kinds.iter().flat_map(|prefix| self.saved_records(prefix)).collect();
+        // Below feature level 7, a user's prefixes also covered the names of collections, which now need
+        // grants.
         prefixes::convert(&self.summary, &mut wanted);
         if wanted.is_empty() {
             return Ok(v1::LoadRingRecordsResponse::default());
@@ -87,6 +91,7 @@ impl Job<'_> {
         output
             .notes
             .push(format!("restored {users}; revoke again the tokens that were revoked after the backup"));
+        // The conversion is repeated on a copy, only to report the grants that it has added.
         let mut saved = self.saved_records(ring_users::PREFIX.as_bytes());
         report_converted(&prefixes::convert(&self.summary, &mut saved), output);
         output.warnings.extend(prefixes::warning(&self.summary));

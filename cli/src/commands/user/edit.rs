@@ -144,6 +144,7 @@ impl UserEdit {
                     user.entry.tokens.clear();
                 }
                 let mut output = issue_token(name, user, *expires)?;
+                // The suggested command keeps its `--` only if the name could be taken for a flag.
                 if let [oldest, _, ..] = user.entry.tokens.as_slice() {
                     let command =
                         format!("kvnode user revoke-token -- {} {}", shell_word(name), token_id(oldest));
@@ -250,6 +251,8 @@ fn whole(collection: &str) -> Grant {
 /// A hint if the user has no permission in the key space that it is bound to.
 fn key_space_hint(user: &str, RingUser { entry, roles, .. }: &RingUser) -> Option<String> {
     let name = entry.etcd_key_space.as_ref().filter(|_| roles.is_empty())?;
+    // The empty prefix of plain keys also covers all collections. A user with roles gets no hint, because a
+    // role may grant the permission.
     let has_access = entry.prefixes_in(&store::Key::new(name.as_bytes())).next().is_some()
         || entry.read.iter().chain(&entry.write).any(String::is_empty);
     (!has_access).then(|| {

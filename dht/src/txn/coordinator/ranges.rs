@@ -60,7 +60,8 @@ impl Participant {
 }
 
 impl Coordinator {
-    /// Asks for the turn at the reserved prefixes.
+    /// Asks for the turn at the reserved prefixes. Their queues are keys of one hidden collection
+    /// (`range_queues`), each of which is marked as a prefix by `ANY_SUFFIX`.
     pub(super) fn queue_for_prefixes(&mut self, turn: Turn) {
         let name_of = |prefix: &Key| Key::new(&[prefix.as_bytes(), &[ANY_SUFFIX]].concat());
         let (collection, keys) =
@@ -71,6 +72,8 @@ impl Coordinator {
         self.submit(Stage::Queueing, SmallVec::from([(0, partition, read)]));
     }
 
+    /// Begins the run's reads if it has the turn. `Locked` means that it is still waiting, and `Queued` then
+    /// lets the client's next attempt keep its place.
     pub(super) fn on_queued(&mut self, result: &OperationResult) -> Result<(), Failure> {
         if let (OperationResult::Rejected(Rejection::Locked), Some(turn)) = (result, self.call.turn) {
             return Err(Failure::Queued { place: turn.started_us });
@@ -130,7 +133,8 @@ impl Coordinator {
         } else if let Reply::Failed(failure @ Failure::Unavailable { .. }) = reply {
             self.fail(failure);
         } else {
-            // The nodes had no room for the sweep, so it may succeed after a pause.
+            // The nodes had no room for the sweep, so it may succeed after a pause. The list is empty because
+            // the run has waited for no key.
             self.on_interrupted(Vec::new());
         }
     }
@@ -144,6 +148,8 @@ impl Coordinator {
             {
                 changed.extend(changed_keys(page));
             } else if result == OperationResult::Rejected(Rejection::Locked) {
+                // The check has waited too long for a lock. The run is retried, unless a change makes it a
+                // conflict.
                 has_timed_out = true;
             } else {
                 return Err(not_applied(&result));

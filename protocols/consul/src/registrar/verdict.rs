@@ -1,5 +1,8 @@
 //! Decides what the result of one run of a check changes.
 //!
+//! A *runner* is a node that runs the check. The primary runner does so regularly. A standby runner does so
+//! only while the check is critical, in case the primary cannot reach a target that has recovered.
+//!
 //! Invariants:
 //! 1. A runner that gets no response does not mark a check as failing. It hands the check over with a
 //!    *suspicion*, and the next runner decides. That takes a quorum and a second run, so a node that is cut
@@ -29,7 +32,8 @@ pub(crate) enum Verdict {
 pub(crate) struct Judge(Streak);
 
 impl Judge {
-    /// `since_write` is the time since this runner took the check or last wrote it.
+    /// Decides what `outcome` changes. `check` has the stored state and output, and `probe` the definition
+    /// and any suspicion. `since_write` is the time since this runner took the check or last wrote it.
     pub(crate) fn judge(
         &mut self,
         duty: Duty,
@@ -41,6 +45,7 @@ impl Judge {
         let has_failed = outcome.status == Status::Critical;
         // The streak gives a state only once enough results in a row have reached the check's threshold.
         let status = match (self.0.record(outcome.status, check.status, thresholds), probe.suspected) {
+            // A standby only looks for a recovery.
             _ if has_failed && duty == Duty::Standby => return Verdict::Nothing,
             (_, Some(suspected)) if has_failed => {
                 // This failure confirms the suspicion. The other runner has counted up to the threshold, so
@@ -53,6 +58,7 @@ impl Judge {
             (None, Some(_)) => return Verdict::Refute,
             (None, None) => return Verdict::Nothing,
         };
+        // An empty output means that this is the first result to store (invariant 2).
         if status != check.status || check.output.is_empty() {
             if outcome.has_response { Verdict::Write(status) } else { Verdict::HandOver(status) }
         } else if probe.suspected.is_some() {

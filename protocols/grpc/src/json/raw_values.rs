@@ -126,6 +126,7 @@ fn operation_of(head: &Parts, bytes: Bytes) -> Result<(String, v1::Operation), A
         Method::DELETE => {
             (Op::Delete(v1::DeleteRequest { key, condition: parameters.condition(false)? }), None)
         }
+        // A POST is treated like a PUT.
         _ => parameters.put(key, bytes)?,
     };
     if let Some(name) = parameters.0.keys().next() {
@@ -144,6 +145,7 @@ fn operation_of(head: &Parts, bytes: Bytes) -> Result<(String, v1::Operation), A
 
 /// Bytes and strings are sent as they are stored, and other values as JSON.
 async fn value_response(account: &Account, value: &Value) -> Result<Response<Body>, ApiError> {
+    // The first byte of a stored value is its type.
     let content = || Body::new(Full::new(encoding_of(value).slice(1..)));
     let (kind, body) = match value.type_name() {
         "bytes" => ("application/octet-stream", content()),
@@ -179,6 +181,8 @@ impl GrpcApi {
     async fn apply_raw_value(&self, head: &Parts, body: &mut ClientBody) -> Result<Response<Body>, ApiError> {
         let (account, mut bytes) = (self.account(), Bytes::new());
         if head.method == Method::GET {
+            // A browser's GET may lack the `Origin` header, by which other methods are checked for cross-site
+            // use.
             self.info().access.check_rebinding(&head.headers)?;
             account.expect_read();
         } else if head.method != Method::DELETE {
@@ -193,6 +197,7 @@ impl GrpcApi {
         let (version, mut response) = if let Reply::Value { value: Some(value), version } = &reply {
             (*version, value_response(account, value).await?)
         } else {
+            // `finish` converts the core's reply. A GET without a value ends here, with its error.
             let (version, json) = match finish.respond(reply.clone())? {
                 Done::Put(v1::PutResponse { version }) => {
                     (version, json!({ "version": version.to_string() }))

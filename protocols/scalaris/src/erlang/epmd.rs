@@ -82,6 +82,7 @@ impl PortMapper {
             let was_available = self.role.is_some();
             match self.role.take() {
                 Some(Role::Serving(listener)) => return serve(listener, self.own, sources).await,
+                // epmd sends nothing more, so this read waits until the connection ends.
                 Some(Role::Registered(mut stream)) => _ = stream.read_u8().await,
                 None => {}
             }
@@ -109,6 +110,7 @@ async fn acquire(addr: SocketAddr, own: &Registration) -> io::Result<Role> {
     let register = async {
         let mut stream = net::connect_any(&[config::reachable(addr)]).await?;
         stream.write_all(&sized(&[&[ALIVE2_REQUEST], &own.0[..]].concat())).await?;
+        // The second byte is the result, 0 for success. The `creation` number that follows is not needed.
         match (stream.read_u8().await?, stream.read_u8().await?) {
             (ALIVE2_X_RESPONSE, 0) => _ = stream.read_u32().await?,
             (ALIVE2_RESPONSE, 0) => _ = stream.read_u16().await?,
@@ -156,6 +158,7 @@ async fn answer(mut stream: TcpStream, registry: &Registry) -> io::Result<()> {
             let lines: String = registry.lock().values().filter_map(Registration::entry).map(line).collect();
             [&u32::from(to.port()).to_be_bytes(), lines.as_bytes()].concat()
         }
+        // Only a node of this machine may register.
         Some((&ALIVE2_REQUEST, node)) if from.is_loopback() || from == to.ip().to_canonical() => {
             return hold_registration(stream, Registration(node.to_vec()), registry).await;
         }
@@ -176,6 +179,7 @@ async fn hold_registration(mut stream: TcpStream, node: Registration, registry: 
     let response = [&[ALIVE2_X_RESPONSE, u8::from(!is_new)][..], &creation().to_be_bytes()].concat();
     let written = stream.write_all(&response).await;
     if is_new {
+        // The node sends nothing more, so this read waits until it disconnects.
         let _ = stream.read_u8().await;
         registry.lock().remove(name);
     }

@@ -127,6 +127,7 @@ impl<'a> Reader<'a> {
 
     /// Reads and validates a whole term.
     pub fn term(&mut self) -> Option<Term<'a>> {
+        // `pending` counts the terms that have yet to be skipped, which replaces recursion (invariant 1).
         let (start, mut pending) = (self.0, 1usize);
         while pending > 0 {
             pending = (pending - 1).checked_add(self.skip_head()?)?;
@@ -152,6 +153,8 @@ impl<'a> Reader<'a> {
 
     /// Skips a term up to its first nested term, and returns how many nested terms follow.
     fn skip_head(&mut self) -> Option<usize> {
+        // `tail_bytes` is what remains of a term without nested terms, in the sizes that the format gives
+        // each tag. A list has one more term than its length, namely its tail.
         let tail_bytes = match self.tag()? {
             SMALL_TUPLE => return self.number(1),
             LARGE_TUPLE => return self.number(4),
@@ -226,6 +229,8 @@ impl<'a> Term<'a> {
         self.try_view().unwrap_or(TermView::Opaque)
     }
 
+    /// `None` for a term that has no view of its own, such as a pid. Such a term fails in the last arm, as no
+    /// atom.
     fn try_view(self) -> Option<TermView<'a>> {
         let mut reader = Reader(self.0);
         let terms = |count, rest| Terms { rest, count, is_compact: false };

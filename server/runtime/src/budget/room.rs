@@ -1,8 +1,10 @@
 //! Makes room for a call that lacks memory only because history or watches hold it.
 //!
-//! Such a refusal starts a shortage, in which the core trims its history and [stalled watches](super::stall)
-//! end. A call that can wait tries again meanwhile, and any other finds the room when its client retries. A
-//! request that has waited until the stalled watches should have ended is *urgent*.
+//! A *demand* is the bytes that a call asks for, and *history* is here the old data that the core can
+//! discard. The refusal of such a demand starts a *shortage*, in which the core trims its history and
+//! [stalled watches](super::stall) end. A call that can wait tries again meanwhile, and any other finds the
+//! room when its client retries. A request that has waited until the stalled watches should have ended is
+//! *urgent*.
 //!
 //! Invariants:
 //! 1. Nothing gives way to a call that would not fit anyway.
@@ -104,8 +106,11 @@ impl Budget {
         }
         let (shortage, now) = (&mut *self.shortage.lock(), Instant::now());
         shortage.stalled_watches_until = Some(now + SHORTAGE_TIME);
-        // The watches that remain are not stalled. They end only if history cannot make the room instead.
+        // An urgent request has waited for the stalled watches to end, so those that remain are merely slow.
+        // They end only if history cannot make the room instead.
         if may_be_write && is_urgent {
+            // If discarding history is enough with all of them kept, and the request has arrived, history
+            // gives way.
             match history_needed(0, 0) {
                 Some(bytes @ 1..) if !is_arriving => needed_bytes = bytes,
                 _ => shortage.slow_watches_until = Some(now + URGENCY_TIME),

@@ -1,15 +1,16 @@
 //! Fairness between tenants: while several use the node, each has a window of operations in flight, and the
 //! rest wait in its own queue.
 //!
-//! The queues behind the event loop, in the peer connections, the logs and the WAL, are FIFO. Keeping them
-//! short is what protects a tenant with one client from a tenant with a thousand.
+//! The *window* is a number of operations, which adapts to the tenant's latency (`window`). The queues behind
+//! the event loop, in the peer connections, the logs and the WAL, are FIFO. Keeping them short is what
+//! protects a tenant with one client from a tenant with a thousand.
 //!
 //! Invariants:
 //! 1. A tenant that is alone is never delayed.
 //! 2. A tenant's operations start in the order of their arrival, and tenants that wait take turns.
-//! 3. A tenant that shares the node starts operations only while it has less than half of the places in the
-//!    core that the others leave, which means fewer than are free. The core has `operations_max` places. The
-//!    same rule bounds its queue, whose bytes count to the calls' accounts.
+//! 3. A tenant that shares the node starts operations only while it has fewer in flight than the core has
+//!    free places, of its `operations_max`. So it takes at most half of what the others leave. The same rule
+//!    bounds the length of its queue, whose bytes are charged to the calls' accounts.
 //! 4. Operations that are stuck, as in a partition without a quorum, stop counting towards the window after
 //!    two periods.
 
@@ -176,7 +177,8 @@ impl<T> FairQueue<T> {
         None
     }
 
-    /// Counts a request that is passed to the core, as `weight` operations.
+    /// Counts a request that is passed to the core, as `weight` operations. The node's own requests have no
+    /// tenant.
     #[inline]
     pub(super) fn record_start(&mut self, now: Time, tenant: Option<Tenant>, weight: usize) -> InFlight {
         self.in_flight += weight;

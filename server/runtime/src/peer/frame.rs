@@ -1,7 +1,8 @@
 //! Assembles messages into frames for writing, and reads the length of a frame that arrives.
 //!
 //! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`, and
-//! perhaps a checksum.
+//! perhaps a checksum. The batch begins with the sender's ring. The highest bit of the length marks a
+//! *fragment*, which is a piece of a long frame (`fragment`).
 
 use super::Peers;
 use super::checksum::{self, CHECKSUM_BYTES};
@@ -67,7 +68,8 @@ impl FrameBuffer {
         }
     }
 
-    /// Pads the pending bytes to a full-size packet.
+    /// Pads the pending bytes to a full-size packet, which tests whether the path drops such packets
+    /// (`padding`). Padding needs a frame that is still open.
     pub(super) fn pad_to_packet(&mut self, packet_bytes: usize) {
         let lacking = packet_bytes.saturating_sub(self.buffer.len());
         if self.open.is_some() {
@@ -102,7 +104,8 @@ impl FrameBuffer {
         &mut self.buffer
     }
 
-    /// The frame of one batch of the send queue, with its length.
+    /// The first frame, including its length prefix. This is for a buffer with one batch of the send queue,
+    /// which fits into one frame.
     pub(super) fn into_first_frame(mut self) -> Bytes {
         let size_bytes = head(self.finish()).map_or(0, |head| HEAD_BYTES + head.size_bytes);
         self.buffer.split_to(size_bytes).freeze()

@@ -176,7 +176,9 @@ impl StandbyRecord {
     }
 }
 
-/// Whether the ring takes backups. A ring that is being demoted takes its last one, although it is closed.
+/// Whether the ring takes backups. A ring that an operator is demoting takes its last one, although it is
+/// closed. Otherwise, a ring takes none while it is a standby, awaits a restore, has yielded, or was or may
+/// have been replaced.
 pub(super) fn is_saving(status: &NodeStatus, records: &RingRecords) -> bool {
     let record = StandbyRecord::stored(records);
     if let Some(demotion) = record.as_ref().and_then(|record| record.demotion.as_ref()) {
@@ -205,6 +207,8 @@ pub(super) fn promoted_tenure(ring: RingId, records: &RingRecords) -> Option<Ten
     let record = StandbyRecord::stored(records)?;
     let is_promoted = matches!(record.promotion, Promotion::Opening | Promotion::Done);
     let (true, Some(source), Some(point)) = (is_promoted, record.source, record.point) else { return None };
+    // The tenure is taken to follow the source's first one, from just after the promoted point and from
+    // backup 0.
     Some(Tenure::first(RingId(source)).next(ring, point.time_ms.saturating_add(1), 0))
 }
 

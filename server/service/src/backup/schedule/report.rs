@@ -1,7 +1,11 @@
 //! What a node knows about the scheduled backups, and the findings and metrics that follow from it.
 //!
-//! A node measures the age of a write that it has seen arrive. Only for the record that it finds at its start
-//! does it rely on the writer's clock.
+//! Two records in the ring's own collection are the source. *The record* (`ScheduleRecord`) has the latest
+//! attempt at a full backup, the last success and the last failure. The *chain's record* has the same for the
+//! deltas of a continuous backup, and names the node that has the turn to save them.
+//!
+//! Clocks may differ, so a node measures ages from when it has seen a record change. Only for the record that
+//! it finds at its start does it rely on the writer's clock.
 
 use super::UNSAVED_MAX;
 use super::chain_record::{BASE_INTERVAL_MAX, FAILURES_PER_TURN};
@@ -36,7 +40,7 @@ pub(super) struct Observed {
     pub(super) record: ScheduleRecord,
     revision: u64,
     written_at: Moment,
-    /// Without any success, it is when this node began to expect one.
+    /// When the last full backup succeeded. Without any success, it is when this node began to expect one.
     succeeded_at: Moment,
 }
 
@@ -45,6 +49,8 @@ impl Observed {
         age(self.written_at)
     }
 
+    /// The findings about full backups, which are due every `interval`. A demoted ring is paused, and has
+    /// none.
     fn findings(&self, interval: Duration) -> Vec<String> {
         let (record, waited) = (&self.record, age(self.succeeded_at));
         if record.is_paused {
@@ -53,6 +59,7 @@ impl Observed {
         let failed = record.failure.as_ref().filter(|_| record.failures > 0);
         let failed = failed.map(|last| format!("the last backup failed at {}: {}", last.node, last.error));
         let usual = Duration::from_millis(record.success.as_ref().map_or(0, |last| last.duration_ms));
+        // For example, an hourly backup that last took 5 minutes is overdue after 2 hours and 10 minutes.
         let overdue = (waited > interval + interval.max(LATE_MIN) + usual * 2).then(|| {
             let fix = match (&failed, record.is_running) {
                 (Some(_), _) => "see why the last one failed".to_owned(),
@@ -85,11 +92,14 @@ pub(crate) struct ScheduleView {
 }
 
 impl ScheduleView {
+    /// Reads the record, and dates its last write and its last success. Each keeps its time until it changes.
     pub(super) fn observe(&self, records: &RingRecords) -> Observed {
         let (record, now) = (ScheduleRecord::read(records), Moment::now());
         let revision = records.get(ScheduleRecord::KEY).map_or(0, |stored| stored.revision);
         let at = |time_s: u64| now.before(auth::now_s().saturating_sub(time_s).saturating_mul(1000));
         let mut observed = self.observed.lock();
+        // After a pause, the wait for a success starts again. At the first look, an attempt that is running
+        // counts as just written, and so does a record that does not exist (revision 0).
         let (written_at, succeeded_at) = match &*observed {
             Some(before) => (
                 if before.revision == revision { before.written_at } else { now },
@@ -115,6 +125,8 @@ impl ScheduleView {
 
     /// The age of the latest instant up to which a full backup or a chain has all writes.
     pub(crate) fn unsaved(&self) -> Option<Duration> {
+        // A full backup does not count if it is the base of a damaged chain. `lag` is how old its data was
+        // when it succeeded, and is `None` if an unchanged base was only read again.
         let damaged = self.chain.record().damage.map(|damage| damage.sequence);
         let of_full = self.observed.lock().as_ref().and_then(|observed| {
             let last = observed
@@ -127,7 +139,8 @@ impl ScheduleView {
         of_full.into_iter().chain(self.chain.unsaved()).min()
     }
 
-    /// The same, or before the first backup for how long this node has expected one.
+    /// Like `unsaved`. If nothing is saved although an attempt has begun (`sequence` above 0), it is the time
+    /// for which this node has waited for a success.
     fn unsaved_or_waited(&self) -> Option<Duration> {
         self.unsaved().or_else(|| {
             let observed = self.observed.lock();
@@ -138,7 +151,8 @@ impl ScheduleView {
         })
     }
 
-    /// What the checks of the chain have found.
+    /// What the checks of the chain (`proof`) have found: damage, or a *doubt*, which is a reason why they
+    /// cannot confirm that a restore would find the chain.
     fn proof_findings(&self) -> impl Iterator<Item = String> {
         let chain = self.chain.record();
         let damage = chain.damage.map(|damage| match self.unsaved() {
@@ -161,10 +175,13 @@ impl ScheduleView {
     fn behind_finding(&self) -> Option<String> {
         let (chain, unsaved) = (self.chain.record(), self.unsaved_or_waited()?);
         let is_lost = chain.damage.is_some() && self.unsaved().is_none();
+        // `proof_findings` reports a lost chain. Otherwise the backup is behind if too much is unsaved, or if
+        // the deltas keep failing.
         if is_lost || unsaved <= UNSAVED_MAX && chain.failures < FAILURES_PER_TURN {
             return None;
         }
         let is_saving_full = self.observed.lock().as_ref().is_some_and(|observed| observed.record.is_running);
+        // `is_held` says that a node has the turn to save deltas.
         let why = if chain.failures > 0 {
             format!("the last delta failed: {}", chain.error)
         } else if chain.is_held && self.chain.record_age() < UNSAVED_MAX / 2 {
@@ -207,6 +224,7 @@ impl Api {
                 Some(records) => Some(view.observe(&records)),
                 None => view.observed.lock().clone(),
             };
+        // `term` is 0 until a node has claimed the turn to save deltas.
         let chain = Some(view.chain.record()).filter(|chain| settings.is_continuous && chain.term > 0);
         // With deltas, a full backup may be due only once a day.
         let interval =
@@ -246,6 +264,8 @@ impl Api {
             .map(|(_, other)| &other.of_ring)
             .find(|texts| !has_destination && !texts.is_empty());
         let mut texts = relayed.cloned().unwrap_or(own.of_ring);
+        // The nodes that cannot use the destination are grouped by their problem, unless a finding has it
+        // already.
         let mut problems = BTreeMap::<&str, Vec<&str>>::new();
         let of_others = others.iter().map(|(address, other)| (address.as_str(), other.own.as_str()));
         for (node, problem) in [("this node", own.own.as_str())].into_iter().chain(of_others) {
@@ -284,7 +304,8 @@ impl Api {
     pub(crate) fn scrape_backups(&self, page: &mut Exposition) {
         let is_continuous = self.is_backup_continuous();
         if is_continuous {
-            // A node without --backup-to may keep no copy yet.
+            // This call starts the node's copy of the records, which a node without --backup-to may not keep
+            // yet.
             self.ring_collection.last_known();
         }
         let unsaved = self.administration.backups.unsaved_or_waited().unwrap_or_default();

@@ -5,6 +5,10 @@
 //! (`destination::sign_of_life`), and lists the destination if that shows something new. It then loads the
 //! next point as `plan` chooses, in one stage: `begin`, the staging of the changes, and `commit`. A promotion
 //! that waits for a point asks for it with the record `Wanted`.
+//!
+//! `StandbyRecord::replace` returns false if the record has changed since it was read, and `RingAccess::step`
+//! returns how many partitions have refused a step. During a stage, either means that another stage or a
+//! promotion has *superseded* it.
 
 use super::plan::{self, Plan};
 use super::record::{Progress, Wanted};
@@ -144,11 +148,12 @@ impl<'a> Follower<'a> {
                 Err(error) => {
                     (self.source, self.checked, self.settled, failures) = (None, None, None, failures + 1);
                     let error = with_memory_advice(error);
-                    // A promotion supersedes a stage too, and is no problem.
+                    // One superseded stage is not reported as a problem, because a promotion causes that too.
                     if error.code != errors::RESTORE_SUPERSEDED || failures > 1 {
                         view.set_problem(Some(&error));
                     }
-                    // A repetition may cost the download of a whole chain.
+                    // A repetition may cost the download of a whole chain, so the pause grows with the time
+                    // that the failed round took.
                     self.sleep(
                         self.poll_pause().max(began.elapsed() * (failures - 1)).min(FAILURE_PAUSE_MAX),
                     )?;
@@ -160,6 +165,8 @@ impl<'a> Follower<'a> {
         }
     }
 
+    /// Waits for `pause`, or less if a promotion waits or makes a new request. Fails if the follower is
+    /// cancelled.
     fn sleep(&self, pause: Duration) -> Result<(), Diagnostic> {
         let end = Instant::now() + if self.wanted.is_some() { pause.min(URGENT_PAUSE) } else { pause };
         let is_asked = || {
@@ -209,6 +216,7 @@ impl<'a> Follower<'a> {
             is_urgent: self.wanted.is_some(),
             ..Choice::of(&self.settings, round.record.source.map(RingId))
         };
+        // `ring` is the operator's choice, and `line` the ring that the standby has followed so far.
         if let Some(ring) = choice.ring.or(choice.line) {
             self.read_sign(&source, ring);
         }
@@ -273,6 +281,8 @@ impl<'a> Follower<'a> {
     fn stop_at_fork(&self, source: &Source, newest: &Newest, round: &Round) -> Result<(), Diagnostic> {
         let base = &newest.links[0].name;
         let Some(held) = &round.held else { return newest.fork.clone().map_or(Ok(()), Err) };
+        // `held.fork` names the base that was the newest when the fork was found. While it still is, only a
+        // point that the operator has named is loaded.
         if held.fork.as_ref() == Some(base) && !self.is_named() {
             return Err(newest.fork.clone().unwrap_or_else(|| source.fork(newest.ring, &held.file)));
         }
@@ -411,6 +421,8 @@ impl<'a> Follower<'a> {
             let round = self.check_partitions(record.unwrap_or_default(), records)?;
             let mut whole_links = last;
             let Err(error) = self.load(source, newest, &round, last, &mut whole_links) else { break };
+            // This only classifies the error, so the number is unused. An earlier point is tried if the link
+            // itself is at fault, unless the operator has named this point.
             let broken = BrokenChainLink { number: 0, error };
             let is_lasting = broken.is_lasting() && !self.is_named();
             first_error.get_or_insert(broken.error);
@@ -451,6 +463,7 @@ impl<'a> Follower<'a> {
         if round.held.as_ref().is_some_and(|point| is_older(point) || point.file == name) {
             return Err(plan::older_than_held());
         }
+        // A standby that holds a point compares the backup with its data, instead of loading it from nothing.
         let is_compared = round.held.is_some();
         info!(file = path, is_compared, "the standby reads a full backup");
         self.note(|progress| path.clone_into(&mut progress.reading));
@@ -463,8 +476,8 @@ impl<'a> Follower<'a> {
     }
 
     /// Applies the delta with this number to the point that has this header. `is_next` says that the delta
-    /// directly follows that point, as opposed to `Plan::Across`. Returns false if the standby's data does
-    /// not fit it.
+    /// directly follows that point, as opposed to `Plan::Across`, where it begins before the point. Returns
+    /// false if the standby's data does not fit it.
     fn apply_delta(
         &mut self,
         source: &Source,
@@ -617,6 +630,7 @@ fn changed_records(
     } else {
         source.header(name)?.ring_records
     };
+    // Only the hash of the records is compared, so zeros stand in for the hash of the file.
     if !ChainEnd::new(delta, [0; 32]).is_some_and(|end| end.has_ring_records(&records)) {
         let cause = "it does not hold the users and indexes that its chain names".to_owned();
         return Err(FileError::Unlinked(cause).diagnose(&source.path(name)));

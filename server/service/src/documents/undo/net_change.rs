@@ -11,6 +11,8 @@ use store::collection::KeyEvent;
 
 /// What the revisions so far have done together.
 pub(super) struct NetChange {
+    /// Whether this is Consul's collection, where a key has several records: its value, its lock and its
+    /// metadata. A change of any of them counts as a change of their `owner`, the key.
     is_consul: bool,
     /// In the order of each key's first event.
     events: Vec<KeyEvent>,
@@ -58,6 +60,7 @@ impl NetChange {
     pub(super) fn observe_other(&mut self, events: &[KeyEvent]) {
         for KeyEvent { current, .. } in events {
             let records = records_beside(&current.key, self.is_consul);
+            // The event matters if it is of one of its key's records, and one of those has an event to undo.
             if records.contains(&current.key) && records.iter().any(|key| self.places.contains_key(key)) {
                 self.interrupted.insert(owner(&current.key, self.is_consul), current.mod_revision);
             }
