@@ -1,21 +1,22 @@
-//! The lines that the process logs, for the callers of `agent/monitor`.
+//! Passes the lines that the process logs to the callers of Consul's endpoint `agent/monitor`, which streams
+//! them.
 
 use futures_util::{Stream, StreamExt, stream};
 use std::sync::LazyLock;
 use tokio::sync::broadcast::{Sender, error::RecvError};
 
-/// A caller that is further behind misses lines.
+/// The most lines that wait for a caller. One that is further behind misses lines.
 const LINES_MAX: usize = 256;
 
 static LINES: LazyLock<Sender<(Level, String)>> = LazyLock::new(|| Sender::new(LINES_MAX));
 
-/// Gets a line for each change.
+/// The function through which the agent logs a line.
 pub type Logger = fn(Level, String);
 
 /// How much a line matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// A change.
+    /// An ordinary event, such as a host that is reported as alive.
     Info,
     /// A problem that stops nothing.
     Warn,
@@ -24,7 +25,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// Parses one of Consul's levels.
+    /// Parses one of Consul's levels. The empty name stands for the default, and no line is less than `Info`.
     pub(crate) fn parse(name: &str) -> Option<Level> {
         match name.to_ascii_lowercase().as_str() {
             "" | "trace" | "debug" | "info" => Some(Level::Info),

@@ -74,7 +74,8 @@ fn check_paths(matches: &ArgMatches) -> Result<(), errors::Diagnostic> {
 }
 
 fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    // The text replaces both forms of the root's help, and that of no command.
+    // `override_help` sets one text for both `-h` and `--help`, so the arguments decide which text that is.
+    // The help of a subcommand is not affected.
     let has = |word: &str| args.iter().any(|arg| arg == word);
     let root = if has("-h") {
         Cli::command().override_help(help::short())
@@ -91,6 +92,7 @@ fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
 }
 
 /// If a help flag follows the key of a write command, reorders the arguments so that it is parsed as a value.
+/// For example, `put KEY -h --ttl 5s` becomes `put --ttl 5s -- KEY -h`.
 fn help_as_value(args: &[OsString]) -> Option<Vec<OsString>> {
     let command = args.iter().position(|a| WRITE_COMMANDS.iter().any(|w| a == w))?;
     let (before, after) = args.split_at(command + 1);

@@ -230,7 +230,8 @@ impl Command {
         ) && !matches!(self, Command::Secret(secret) if secret.is_new())
     }
 
-    /// Runs the command and prints its result.
+    /// Runs the command and prints its result. An arm with `return` does its own printing. The first argument
+    /// of `block_on` says whether the command uses all cores.
     pub(super) fn run(self, invocation: Invocation<'_>) -> Result<Exit, Diagnostic> {
         let Invocation { target, env, format, config, commit, serve, definition } = invocation;
         let output = match self {

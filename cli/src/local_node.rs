@@ -120,6 +120,7 @@ fn flags_of(process: &Path) -> Option<ServerFlags> {
     if program != "kvnode" && Some(program) != std::env::args_os().next().as_ref().and_then(name) {
         return None;
     }
+    // A node moves the values of flags such as `--secret` from its command line into this variable.
     let hidden = environment_of(process).and_then(|mut env| env.remove(secret_arguments::VARIABLE));
     Options::try_parse_from(secret_arguments::restored(&words, hidden.as_deref()))
         .ok()

@@ -65,6 +65,7 @@ impl Client {
         let deadline = begin + self.0.config.deadline;
         // The nodes without an attempt in progress, in the order in which they get one.
         let mut idle = self.candidates(target);
+        // How many nodes have yet to get their first attempt.
         let mut untried = idle.len();
         // The nodes and start times of `running`, oldest first.
         let mut busy: Vec<(Arc<Node>, Instant)> = Vec::new();
@@ -78,6 +79,7 @@ impl Client {
                 && let Some(node) = idle.pop_front()
             {
                 busy.push((Arc::clone(&node), Instant::now()));
+                // The login token of this attempt. If it is refused, `Attempts::fail` looks for a newer one.
                 let token = attempts.token();
                 running.push(attempt(node, &call).map(move |(node, result)| (node, result, token)));
                 (next_start, untried) = (Instant::now() + delay, untried.saturating_sub(1));
@@ -85,6 +87,8 @@ impl Client {
             if busy.is_empty() && (idle.is_empty() || next_start >= deadline) {
                 return Err(response.unwrap_or_else(|| attempts.into_error()));
             }
+            // A transfer in progress postpones the deadline of its attempt, and the call waits for the
+            // latest.
             let last_deadline = || {
                 busy.iter()
                     .map(|(node, sent)| self.deadline_at(node, *sent, deadline))
@@ -120,11 +124,14 @@ impl Client {
             }
             next_start = Instant::now();
             match attempts.fail(&node, failed, token.as_ref()) {
+                // There is a new token, so the attempt does not count, and its node goes first.
                 Next::Repeat => {
                     idle.push_front(node);
                     untried += 1;
                 }
                 Next::Retry if response.is_none() => idle.push_back(node),
+                // The node gets no further attempt: waiting cannot fix its failure, or a node has responded
+                // under `Retry::UntilResponse`.
                 Next::Retry | Next::TryOthers => {}
                 Next::GiveUp => return Err(attempts.into_error()),
             }
@@ -171,6 +178,7 @@ impl Client {
     }
 }
 
+/// One attempt at a node. The call is idempotent, so `true` classifies its failure as that of a read.
 async fn attempt<T, F, A>(node: Arc<Node>, call: &F) -> (Arc<Node>, Result<T, FailedAttempt>)
 where
     F: Fn(Channel) -> A,

@@ -30,6 +30,7 @@ pub(crate) struct Stream<T> {
     peeked: Option<Result<Option<T>, Status>>,
     node: Arc<Node>,
     last_message: Instant,
+    /// Signals that the node has stalled, which ends the stream.
     stalls: watch::Receiver<()>,
     /// Keeps the node's health checks running, if there is another node to move to.
     _probe: Option<Arc<Probe>>,
@@ -64,7 +65,7 @@ impl<T> Stream<T> {
     }
 
     /// Returns the next message and its node. It returns `None` and empties `slot` if the stream has ended
-    /// and the caller should open another. Cancel safe.
+    /// and the caller should open another. It fails only if another stream would not help. Cancel safe.
     pub(crate) async fn next(
         slot: &mut Option<Stream<T>>,
         client: &Client,
@@ -77,12 +78,15 @@ impl<T> Stream<T> {
             return Ok(Some((message, node)));
         }
         *slot = None;
+        // `true` classifies the failure as that of a read, which is safe to repeat. A token that has expired
+        // is no reason to fail either, if the token's file may have a new one.
         if let Some(failed) = received.err().map(|status| failed(&status, &node.address, true))
             && !failed.is_safe_to_retry
             && !client.may_have_new_token(&failed.error)
         {
             return Err(failed.error);
         }
+        // Makes the next stream prefer another node.
         node.start_cooldown();
         sleep(PAUSE).await;
         Ok(None)
@@ -90,6 +94,7 @@ impl<T> Stream<T> {
 
     /// The next message, if it has arrived already and is wanted.
     pub(crate) fn next_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+        // Without `unconstrained`, tokio's budget for the task could hide a message that has arrived.
         if self.peeked.is_none() {
             self.peeked = unconstrained(self.messages.message()).now_or_never();
         }
@@ -107,6 +112,8 @@ impl<T> Stream<T> {
             self.last_message = Instant::now();
             return message;
         }
+        // The deadline moves while data arrives on the connection, because the message may be large or behind
+        // others.
         let deadline = || self.node.link().postpone(self.last_message, self.last_message + SILENCE_MAX);
         let message = tokio::select! {
             biased;

@@ -18,7 +18,7 @@ const PAGE_KEYS: u32 = 10_000;
 const RETRY_TIMEOUTS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// One page of a listing.
+/// One page of a listing, also called a range.
 pub(crate) type ListedRange = Vec<(String, ListedKey)>;
 
 /// Fails unless the user may read all keys with the prefix, because the ring would silently leave out the
@@ -41,7 +41,9 @@ impl Retries {
         Retries { timeout, failing_since: None }
     }
 
-    /// Waits for the next attempt after this error, or returns the error if there is to be none.
+    /// Waits for the next attempt after this error, or returns the error if there is to be none. A refused
+    /// login or permission is never retried. `outage::warning` is set if the ring reports an outage, which
+    /// ends the retries early.
     pub(crate) async fn wait(&mut self, client: &Client, report: Diagnostic) -> Result<(), Diagnostic> {
         let failing_for = self.failing_since.get_or_insert_with(Instant::now).elapsed();
         if report.code.exit == Exit::Auth

@@ -57,6 +57,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const CONTAINER_TIMEOUT: Duration = Duration::from_millis(2400);
 
 impl Healthcheck {
+    /// Probes the node, and decides whether the check passes. With `--or-awaiting-names`, `has_passed` says
+    /// that an earlier check of the same process has passed, after which liveness is enough.
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         if let Some(listen) = self.await_all {
             return await_all::run(&target.endpoint, listen).await;
@@ -76,6 +78,8 @@ impl Healthcheck {
             },
             None => {
                 let settings = settings()?;
+                // This command has a secret, but the settings that it has found show no TLS. It then uses its
+                // own.
                 let of_secret = target.secret_source.is_some() && settings.security.is_none();
                 let tls =
                     if of_secret { Some(ProbeTls::of_command(target)) } else { ProbeTls::of_node(&settings) };
@@ -95,11 +99,13 @@ impl Healthcheck {
             && self.or_awaiting_names
             && !has_passed
             && match settings()? {
+                // A durable node counts as waiting only once it answers the probe.
                 settings if settings.data_dir.is_some() => has_answered && awaits_peers(&settings).await,
                 settings => awaits_names(&settings, has_answered).await,
             };
         let recorded = match &record {
             Some(record) if is_ok || is_live || is_waiting => record.pass().map(|()| true),
+            // The node is not live. `stall` returns whether that has been so for less than a minute.
             Some(record) if has_passed => record.stall(),
             Some(_) | None => Ok(is_ok || is_waiting),
         };
@@ -177,8 +183,9 @@ impl Answer {
     }
 }
 
-/// Whether a memory-only node is waiting for DNS: none of its join addresses resolves yet, or some do not and
-/// no node at the others is ready. A lookup that times out counts as unresolved.
+/// Whether a memory-only node is waiting for DNS: none of its join addresses resolves yet, or some do not,
+/// the node `has_answered` its probe, and no node at the others is ready. A lookup that times out counts as
+/// unresolved.
 async fn awaits_names(settings: &Settings, has_answered: bool) -> bool {
     if settings.join.is_empty() || settings.create {
         return false;

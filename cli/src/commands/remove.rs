@@ -42,8 +42,8 @@ fn is_settled(status: &StatusResponse) -> bool {
     status.fully_replicated && health::outage(status).is_none()
 }
 
-/// The status once the ring has settled, or after `wait`. An earlier one would advise a repair of what the
-/// ring repairs by itself.
+/// The status once the ring has replaced the node's replicas, or after `wait`. An earlier one would advise a
+/// repair of what the ring repairs by itself.
 async fn settled_status(client: &Client, wait: Duration) -> Option<StatusResponse> {
     let deadline = Instant::now() + wait;
     loop {
@@ -58,12 +58,14 @@ async fn settled_status(client: &Client, wait: Duration) -> Option<StatusRespons
 impl Remove {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let mut node = Addressed::first(target).await?;
+        // Without `--yes`, this call is a dry run, which finds the member for the question.
         let mut r = node.client.remove_member(&self.node, self.yes).await.map_err(diagnose)?;
         if !r.executed && !r.already_gone {
             let (id, address) = (id_of(r.node.as_ref()), address_of(r.node.as_ref()));
             confirm(&format!(
                 "{id} at {address} must be off for good: once removed, it can never return with its data."
             ))?;
+            // The question may have outlasted the connection.
             node = node.again(target).await?;
             r = node.client.remove_member(&id, true).await.map_err(diagnose)?;
         }

@@ -140,7 +140,7 @@ impl Register {
                 docker::guess_host(&engine, host_address::of_nodes(&target.endpoints(), &client).await).await
             }
         };
-        // Without an agent, nothing takes the host out of service.
+        // Only an agent takes its host out of service, so this value stays `None`.
         let (_, is_in_service) = tokio::sync::watch::channel(None);
         docker::run(engine, (host, self.network), &client, self.ttl, self.keep_failing, is_in_service).await
     }
@@ -185,7 +185,10 @@ impl Register {
         result
     }
 
+    /// Runs the service's command, and keeps the instance registered until the command stops. If the ring
+    /// refuses the registration, the command is stopped.
     async fn supervise(&self, mut registration: Registrations, files: &Files) -> Result<Exit, Diagnostic> {
+        // The command gets no further variables and no deadline, and `KVNODE_TOKEN` is withheld from it.
         let mut command = Running::start(&self.command, &[], &["KVNODE_TOKEN"], Forward::ToCommand, None)?;
         let progress = tokio::select! {
             progress = command.next() => Ok(progress),
@@ -206,7 +209,8 @@ impl Register {
         tokio::join!(deregistered, stopped).1
     }
 
-    /// Returns only if the ring refuses the first registration.
+    /// Runs the checks, and keeps the entry and the report in step with their results. Returns only if the
+    /// ring refuses the first registration.
     async fn keep_registered(&self, registration: &mut Registrations, files: &Files) -> Error {
         let monitor = Monitor {
             checks: &self.health,

@@ -1,4 +1,8 @@
-//! The HTTP/2 request behind one stream: opens it, sends what its queue has, and passes on the results.
+//! The HTTP/2 request behind one stream of calls to a node.
+//!
+//! Callers put their calls into the stream's `Queue`. The task here opens the stream, sends those calls, and
+//! passes the results back to the queue. It tells the connection's `CallStreams` whether the stream has
+//! opened, because a proxy in between may not support streams.
 
 use super::CallStreams;
 use super::queue::{Answer, Queue};
@@ -38,7 +42,8 @@ impl Drop for FailOnDrop {
     }
 }
 
-/// Runs a stream until it ends.
+/// Runs a stream until the node ends it, or until shortly after it is *abandoned*: closed to new calls, and
+/// without a waiting caller. The age `LIFETIME_MAX` or a GOAWAY closes it.
 pub(super) fn run(
     streams: Weak<CallStreams>,
     transport: Transport,
@@ -66,6 +71,8 @@ pub(super) fn run(
     }
 }
 
+/// Opens the stream, and passes on its results until it ends. If it opens slowly, the calls that wait for it
+/// are handed back to their callers, but later calls can still use it.
 async fn exchange(streams: &Weak<CallStreams>, transport: Transport, queue: &Arc<Queue>) {
     let mut opening = pin!(open(transport, Arc::clone(queue)));
     let opened = match timeout(OPENING_WAIT_MAX, &mut opening).await {
@@ -75,7 +82,8 @@ async fn exchange(streams: &Weak<CallStreams>, transport: Transport, queue: &Arc
             queue.stop_waiting();
             let opened = opening.await;
             if opened.is_ok() && queue.is_closed() {
-                // A proxy that buffers requests also responds, once the request has ended.
+                // A proxy that buffers requests also responds, once the request has ended. So this response
+                // does not show that streams work.
                 return;
             }
             opened
@@ -89,6 +97,7 @@ async fn exchange(streams: &Weak<CallStreams>, transport: Transport, queue: &Arc
         }
         Err(refusal) => {
             let answer = streams.upgrade().map_or(Answer::NoStream, |streams| streams.on_refusal(refusal));
+            // No call was sent, so all of them get this answer.
             queue.close_from(0, &answer);
         }
     }
@@ -97,6 +106,7 @@ async fn exchange(streams: &Weak<CallStreams>, transport: Transport, queue: &Arc
 /// An empty message, which the node answers to open the stream, and then the messages of the queue.
 fn request_body(queue: Arc<Queue>) -> Body {
     let calls = stream::unfold(queue, |queue| async move {
+        // True means that further calls are likely to follow.
         if poll_fn(|context| queue.poll_ready(context)).await {
             // The other tasks that are ready add their calls to the same message.
             tokio::task::yield_now().await;
@@ -107,7 +117,9 @@ fn request_body(queue: Arc<Queue>) -> Body {
     Body::new(StreamBody::new(messages.map(|message| Ok::<_, Status>(Frame::data(message)))))
 }
 
-/// Sends the request, and waits for the first response.
+/// Sends the request, and waits for the node's empty first message. An HTTP error is reported as
+/// `Unavailable` if it may pass, and otherwise as `Unimplemented`, after which the client tries no stream for
+/// longer.
 async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, Status> {
     let mut request = Request::new(request_body(queue));
     *request.method_mut() = Method::POST;

@@ -88,8 +88,8 @@ impl Collection {
         if found.is_more || found.compacted <= 2 {
             found.compacted = 0;
         } else {
-            // The revisions before those of this ring count as compacted too. A watch from the start tells
-            // whether any is lost.
+            // A new ring starts its collections at a high revision, below which everything counts as
+            // compacted although nothing was lost. Only then does a watch from revision 2 succeed.
             let from_start = Watch::new(self.clone(), Span::prefix(prefix), 2);
             if read_window(from_start, found.compacted - 1, prefix, 0).await.is_ok() {
                 found.compacted = 0;
@@ -98,6 +98,8 @@ impl Collection {
         Ok(found)
     }
 
+    /// Asks the leader page by page. In a request, a `before` or a `limit` of 0 stands for the default, so
+    /// both are raised to 1.
     async fn summarize_at_leader(
         &self,
         prefix: &str,

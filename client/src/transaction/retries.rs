@@ -1,4 +1,7 @@
 //! The backoff between the runs of a transaction.
+//!
+//! After a conflict, the nodes may let a transaction queue for its keys by age. Its *place* is the number
+//! that stands for that age, which the conflict reports and the next run sends back.
 
 use crate::Client;
 use crate::attempts::jittered;

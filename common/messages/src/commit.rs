@@ -19,7 +19,7 @@ pub struct CommitPoint {
     pub partition: PartitionId,
     /// The position.
     pub position: ReadPoint,
-    /// The [`Turn::started_us`] of the keys of a collection that were reserved with this point.
+    /// If keys of a collection were reserved with this point, the [`Turn::started_us`] of that reservation.
     pub started_us: Option<u64>,
 }
 
@@ -28,7 +28,7 @@ pub struct CommitPoint {
 pub struct OnceCommit {
     /// Its ID.
     pub id: CommitId,
-    /// Its point. Without one, the gateway takes a read point of the log.
+    /// Its point. Without one, the gateway uses the read point of a key in the transaction log.
     pub point: Option<CommitPoint>,
     /// Its part in a collection, whose partition must be that of the point.
     pub collection: Option<CollectionPart>,
@@ -49,7 +49,8 @@ pub struct PointRequest {
     pub reserved_keys: Vec<Key>,
     /// The prefixes of the collection to reserve.
     pub reserved_prefixes: Vec<Key>,
-    /// The [`Turn::started_us`] of the last attempt, whose place in the queues this one takes.
+    /// The [`Turn::started_us`] of the transaction's last run, so that this run keeps its age in the queues
+    /// for the reserved keys. `None` if it has had no turn.
     pub place: Option<u64>,
     /// How long the retry needs its turn, and may wait for it.
     pub pace: Pace,

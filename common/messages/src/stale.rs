@@ -27,7 +27,7 @@ pub enum StaleTarget {
     Leases(Key),
     /// Plain keys with their TTLs.
     Keys(KeyQuery),
-    /// One page of `Leases`.
+    /// One page of `Leases`. The first has `None`, and later ones name its index and the last lease so far.
     LeasesAfter(Key, Option<(Index, LeaseId)>),
     /// A scan of one partition or collection. Needs protocol 10.
     Scan(Box<Scan>),
@@ -111,7 +111,8 @@ pub enum StaleAnswer {
 pub struct VotesDigest([u8; 8]);
 
 impl VotesDigest {
-    /// The digest of where a node's votes end, in the order of the partitions.
+    /// The digest of a reply's `votes_ends`: for each partition in order, the highest index that may have
+    /// been decided with the sender's vote.
     pub fn of(votes_ends: &[(PartitionId, Index)]) -> VotesDigest {
         let mut hasher = Sha256::new();
         for (partition, end) in votes_ends {

@@ -1,4 +1,5 @@
-//! Calls the target of a check on behalf of the user that registered it.
+//! Runs the health checks that users have registered, by calling their URLs. A user chooses the URL, so this
+//! module limits what a check can reach.
 //!
 //! Invariants:
 //! 1. No connection goes to a link-local address, where clouds serve a machine's credentials. A name is
@@ -60,8 +61,8 @@ fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback() || ip.to_canonical().is_unspecified()
 }
 
-/// If a check names a loopback address, the machine from which it was registered, and which that address
-/// means.
+/// The machine that a check's loopback address stands for (invariant 2). `None` if it names no such address,
+/// or if the machine from which it was registered is unknown or has only a loopback address itself.
 pub fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
     let agent = definition.agent_address.filter(|ip| !ip.is_loopback())?;
     let check = HealthCheck::parse(&definition.url).ok()?;
@@ -71,7 +72,8 @@ pub fn local_to(definition: &ProbeDefinition) -> Option<IpAddr> {
 
 /// The address to call in place of `resolved`, for a process on the machine `own` and a check that was
 /// registered from the machine `agent`. A loopback address stays if those are the same machine, and otherwise
-/// becomes `agent` (invariant 2).
+/// becomes `agent` (invariant 2). It is refused if `agent` is unknown, or is a loopback address while `own`
+/// is not, because that could be any machine.
 fn destination(resolved: IpAddr, agent: Option<IpAddr>, own: IpAddr) -> Result<IpAddr, String> {
     let ip = match agent {
         _ if !is_loopback(resolved) => resolved,
@@ -101,8 +103,8 @@ impl Dialer {
         Dialer { own_ip, ca_file, trust: Mutex::default() }
     }
 
-    /// Runs a check once, and follows its redirects. If a host is a name, it first waits for one of the
-    /// `lookups`.
+    /// Runs a check once, and follows its redirects, all within one timeout. If a host is a name, it first
+    /// waits for one of the permits in `lookups`, which limit the concurrent name lookups.
     pub async fn run(&self, definition: &ProbeDefinition, lookups: &Arc<Semaphore>) -> Outcome {
         let mut check = match validate(definition) {
             Ok(check) => check,
@@ -138,6 +140,7 @@ impl Dialer {
             );
         }
         let socket = net::connect_any(&addresses).await?;
+        // Only a check that uses TLS has a protocol to offer.
         let Some(alpn) = check.alpn() else { return Ok(MaybeTlsStream::Plain(socket)) };
         let config = match definition.tls_skip_verify {
             true => Credentials::danger_to_any_server(&[alpn]),
@@ -147,7 +150,8 @@ impl Dialer {
         tls::connect(config.map_err(io::Error::other)?, name.unwrap_or(check.host()), socket).await
     }
 
-    /// The CAs of the system and of the ring.
+    /// The CAs of the system and of the ring. The lock is held while they load, so that concurrent checks
+    /// read the files only once.
     async fn trust(&self) -> io::Result<Credentials> {
         let mut cached = self.trust.lock().await;
         if let Some((_, trust)) = cached.as_ref().filter(|(read_at, _)| read_at.elapsed() < TRUST_AGE_MAX) {
@@ -165,7 +169,8 @@ impl Dialer {
     }
 }
 
-/// A lookup keeps its thread and its permit also after the check has timed out.
+/// The addresses of a host. A lookup cannot be cancelled, so it keeps its thread and its permit even after
+/// the check has timed out.
 async fn resolve(host: &str, port: u16, permit: Option<OwnedSemaphorePermit>) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse() {
         return Ok(vec![SocketAddr::new(ip, port)]);

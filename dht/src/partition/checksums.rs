@@ -20,7 +20,8 @@ use store::{Key, checksum};
 /// one itself.
 const SMALL_PAGE_DIVISOR: usize = 16;
 
-/// The version and the checksum of a result that is too large to be worth sending.
+/// The version and the checksum of a result, if it is a value or a page that is too large to be worth
+/// sending. For a page, the version is the collection's revision.
 fn summarize(ctx: &Context, result: &AttemptResult) -> Option<(u64, u32)> {
     if let AttemptResult::Read { version, value: Some(value) } = result {
         return ctx.config.is_large(value.as_bytes().len()).then(|| (*version, checksum::of_value(value)));
@@ -71,7 +72,8 @@ impl Partition {
     /// value for the key.
     #[inline]
     pub(crate) fn prefers_follower_key_read(&self, ctx: &Context, key: &Key) -> bool {
-        // These conditions spare most reads the lookup.
+        // A replica that is small as a whole has no large value. These conditions spare most reads the
+        // lookup.
         if !ctx.config.is_large(self.records.bytes()) || !self.can_serve_follower_reads(ctx) {
             return false;
         }
@@ -109,7 +111,8 @@ impl Partition {
         leader: &ResultChecksum,
     ) -> Option<AttemptResult> {
         let (Query::Page(range, budget), true) = (query, self.has_reached(leader)) else { return None };
-        // This replica may have applied later writes meanwhile.
+        // The revision 0 asks for the latest state. If this replica has applied later writes meanwhile, it
+        // has to read at the leader's revision instead.
         let is_ahead =
             range.revision == 0 && self.records.collections().get(name).revision() != leader.version;
         let range =

@@ -60,7 +60,8 @@ impl FormerReplicas {
 }
 
 /// What a former replica adds to the node's usage, or `None` if it has no pin left. Its records count for the
-/// backups if any has pinned them, and otherwise for the snapshots (invariant 1).
+/// backups (`pinned_bytes`) if any has pinned them, and otherwise for the clients' snapshots (`cut_bytes`),
+/// as invariant 1 requires.
 fn usage_of_pins(former: &Partition) -> Option<ReplicaUsage> {
     let ReplicaUsage { bytes, overhead_bytes, log_bytes, mut pinned_bytes, mut cut_bytes, .. } =
         former.usage();
@@ -84,7 +85,7 @@ impl Replicas {
                 self.former.collections.push_back((ctx.now + ctx.timeout(Timing::AdminReply), collections));
             }
         }
-        // A pin needs only the records.
+        // A pin needs only the records, so the log retains no entries.
         replica.log.truncate_log(0);
         let Some(counted) = usage_of_pins(&replica) else {
             return replica.discard_records(&mut ctx.garbage);

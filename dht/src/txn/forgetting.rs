@@ -84,6 +84,8 @@ impl Forgetting {
         ids: &RecordedIds,
     ) {
         let Some(replica) = replicas.get_mut(partition) else { return };
+        // If the partition has ids left, this flag makes `recovery` look at it again, and start another
+        // timer.
         replica.set_id_timer(false);
         // A client that is still sending a large commit has asked to keep the ids after some version
         // (`partition::points`). Without them, the partition could not tell whether that commit is new. The
@@ -97,6 +99,7 @@ impl Forgetting {
             None => up_to,
         };
         let is_proposed = replicas.propose(partition, Command::ForgetCommits { up_to: slice_end });
+        // Nothing is proposed if this node no longer leads. The next leader has timers of its own.
         if is_proposed && slice_end < up_to {
             let rest = RecordedIds { after: slice_end, up_to };
             self.partitions_with_timer.insert(partition);

@@ -3,8 +3,8 @@
 //!
 //! A member with that setting starts closed, and opens when the destination that it names shows no successor
 //! of its ring. It also opens if the destination cannot be read, but only if the same setting has proved to
-//! fit its ring before. The data directory remembers each such setting as a *record*, an empty file like
-//! those of `safeguards`.
+//! *fit* its ring before: the node could then tell whether the ring had a successor. The data directory
+//! remembers each such setting as a *record*, an empty file like those of `safeguards`.
 
 use crate::run_error::RunError;
 use config::Settings;
@@ -27,7 +27,8 @@ fn remember(dir: &DataDir, name: &str) -> Result<(), storage::Error> {
     dir.add_safeguard(name)
 }
 
-/// Why the node is closed from its start.
+/// Why the node is closed from its start, if it is. A data directory that cannot be read counts as that of a
+/// member.
 pub(super) fn first_closure(dir: Option<&DataDir>, settings: &Settings) -> Option<Closure> {
     let has_log = |dir: &DataDir| !matches!(dir.node_id(), Ok(None));
     (settings.standby.is_some() && dir.is_some_and(has_log)).then_some(Closure::Unconfirmed)

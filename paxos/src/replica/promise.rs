@@ -20,7 +20,9 @@ use std::sync::Arc;
 /// The content of an acceptor's promise, or of its first parts.
 #[derive(Clone, Debug)]
 pub(super) struct Promise<C> {
+    /// The index up to which the acceptor knew its log as decided.
     pub(super) chosen: Index,
+    /// The index before the first of `entries`.
     pub(super) after: Index,
     pub(super) entries: Vec<(Ballot, Arc<Entry<C>>)>,
 }
@@ -69,6 +71,7 @@ impl<C: Payload> Replica<C> {
             out.events.push(ReplicaEvent::ElectionProgress(wire_bytes(&entries)));
             return self.send(to, PaxosBody::PartialPromise { ballot, chosen, after, entries }, out);
         }
+        // A large promise takes long to arrive, and this event gives the election more time.
         if wire_bytes(&entries) > out.limits.batch_bytes / 2 {
             out.events.push(ReplicaEvent::ElectionProgress(wire_bytes(&entries)));
         }
@@ -132,6 +135,7 @@ impl<C: Payload> Replica<C> {
             return None;
         }
         let earlier = c.partial.iter().position(|p| p.0 == from.id).map(|i| c.partial.swap_remove(i).1);
+        // The candidate has decided everything before this part, so it needs no earlier one.
         if part.after <= self.chosen {
             return Some(part);
         }

@@ -1,5 +1,6 @@
 //! `/v1/session`: creates, renews, destroys and lists the sessions with which clients lock keys. A *node* is
-//! here Consul's word for a machine.
+//! here Consul's word for a machine. A session can be *tied* to health checks, and then ends when one fails
+//! (`ties`).
 
 pub(crate) mod ties;
 
@@ -64,6 +65,8 @@ fn render(session: &Session) -> SessionJson<'_> {
     }
 }
 
+/// Serves one request. Changing a session needs a write permission for any part of the collection
+/// (`Scope::Any`).
 pub(crate) async fn answer(
     keyspace: &Keyspace<'_>,
     route: &SessionRoute,
@@ -94,6 +97,7 @@ pub(crate) async fn answer(
     }
 }
 
+/// The sessions in `span`, or only those of one node. A blocking query first waits for a change.
 async fn list(
     keyspace: &Keyspace<'_>,
     span: KeyRange,
@@ -112,13 +116,14 @@ async fn list(
     }
     sessions.retain(|session| node.is_none_or(|node| session.record.node.eq_ignore_ascii_case(node)));
     let mut response = response::json(&sessions.iter().map(render).collect::<Vec<_>>(), params)?;
+    // If nothing has changed since the client's index, the response repeats that index.
     let index = if let Some(index) = same_index { index } else { reader.index_of(&span).await };
     response::add_query_headers(&mut response, index, reader.age(), params.consistency);
     Ok(response)
 }
 
-/// The session that a request describes, and its TTL if it has one. The record gets its delay lease, its
-/// owner and its ties when the session is created.
+/// The session that a request describes, and its TTL if it has one. The fields `delay_lease`, `owner` and
+/// `ties` are placeholders until the session is created.
 pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Option<Duration>), Error> {
     let json = if body.is_empty() { Json::Null } else { body::parse(body)? };
     let json = if json.is_null() { json!({}) } else { json };
@@ -148,6 +153,7 @@ pub(crate) fn decode(body: &[u8], own_node: &str) -> Result<(SessionRecord, Opti
     Ok((record, ttl))
 }
 
+/// Parses a TTL. An empty text or zero means that the session has none.
 fn ttl(text: &str) -> Result<Option<Duration>, Error> {
     match if text.is_empty() { Some(Duration::ZERO) } else { parse_duration(text) } {
         Some(Duration::ZERO) => Ok(None),

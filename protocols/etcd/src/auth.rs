@@ -2,7 +2,8 @@
 //!
 //! At a node that requires no login, `Authenticate` reports that authentication is not enabled, and clients
 //! continue without it. *Local* users, which come from a node's users file or root token, are shown but
-//! cannot be changed. A role's permissions are those in the key space of the call.
+//! cannot be changed. A role's permissions are those in the key space of the call. A `Grant` is here one
+//! permission of a role. No call reads keys, so each response's header has the revision 0.
 
 mod permissions;
 
@@ -54,6 +55,7 @@ const CREDENTIAL_BYTES_MAX: usize = 4096;
 
 type Header = Option<ResponseHeader>;
 
+/// The change that stores one user, or for `None` removes it. `of_role` does the same for a role.
 fn of_user(name: &str, user: Option<RingUser>) -> UserChanges {
     UserChanges { users: BTreeMap::from([(name.to_owned(), user)]), ..UserChanges::default() }
 }
@@ -82,8 +84,8 @@ impl Etcd {
         if self.api.may_manage_users() { Ok(()) } else { self.check_manager(what) }
     }
 
-    /// Changes users or roles. etcd's API cannot say that a change has missed some nodes, so the node's log
-    /// does.
+    /// Changes users or roles. A node may not have confirmed the change, require no login, or have a local
+    /// user of the same name. etcd's API cannot report that, so this node's log does.
     async fn change_records(
         &self,
         what: &'static str,
@@ -98,7 +100,7 @@ impl Etcd {
         self.header(0).await
     }
 
-    /// Changes or removes a user of the ring.
+    /// Changes a user of the ring, or removes it if `edit` returns `None`.
     async fn change_user(
         &self,
         what: &'static str,
@@ -152,7 +154,8 @@ impl Etcd {
         Ok(Some(self.api.hash_password(password.to_owned()).await.map_err(ApiError::from)?))
     }
 
-    /// The roles of a user. A local user with every permission has the role `root`.
+    /// The roles of a user, or `None` if it does not exist. A local user has the role `root` if it has every
+    /// permission, and otherwise none.
     fn roles_of(&self, records: &UserRecords, name: &str) -> Option<Vec<String>> {
         let Ok(local) = self.api.info().access.caller_named(Some(name)) else {
             let mut roles = records.get::<RingUser>(name)?.roles;
@@ -173,6 +176,7 @@ impl Etcd {
 #[async_trait]
 impl Auth for Etcd {
     async fn auth_enable(&self, _: Request<AuthEnableRequest>) -> RpcResult<AuthEnableResponse> {
+        // Only the nodes' settings turn authentication on, so this call succeeds just if it is on already.
         self.check_manager("enable authentication")?;
         Ok(Response::new(AuthEnableResponse { header: self.header(0).await? }))
     }
@@ -209,6 +213,7 @@ impl Auth for Etcd {
                 let is_user = access.is_local(&name) || access.password_of(&name).is_some();
                 self.api.account().record_failed_login(is_user.then_some(&*name), report.code);
                 match error {
+                    // A node that has not loaded the ring's users yet sends the client to another node.
                     LoginError::Wrong => unless_not_loaded(&report, Status::invalid_argument(FAILED)),
                     LoginError::TooMany => Status::resource_exhausted(BUSY),
                 }
@@ -331,6 +336,7 @@ impl Auth for Etcd {
     }
 
     async fn role_get(&self, r: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
+        // A user may read its own roles, and only a manager may read the others.
         let (name, records) = (&r.get_ref().role, self.api.user_records().await?);
         if !self
             .own_name()

@@ -1,6 +1,6 @@
 //! Chooses the key space of a request: the listener's, else the user's, else the node's default.
 //!
-//! A listener or a user can be *bound* to a key space, which gives each tenant an etcd cluster of its own.
+//! A listener or a user can be *bound* to a key space, which gives its clients an etcd cluster of their own.
 //!
 //! Invariants:
 //! 1. A binding chooses, and grants nothing: the caller's permissions apply in whichever key space is chosen.
@@ -49,7 +49,8 @@ impl EtcdNode {
 }
 
 impl Etcd {
-    /// Whether the key space is a tenant's. Its status then describes the collection, and not the node.
+    /// Whether a binding has chosen the key space. Its status then describes the collection, and not the
+    /// node.
     pub(super) fn is_bound(&self) -> bool {
         self.binding != Binding::Default
     }
@@ -65,7 +66,7 @@ impl Etcd {
         }
     }
 
-    /// A login suffices for the status of the default key space. That of a tenant needs some permission in
+    /// A login suffices for the status of the default key space. That of a bound one needs some permission in
     /// it.
     pub(super) fn check_status_permission(&self) -> Result<(), Status> {
         if !self.is_bound() {

@@ -1,4 +1,7 @@
-//! `kvnode.v1.Documents`.
+//! `kvnode.v1.Documents`: finds, indexes, watches of plain keys, histories and undo.
+//!
+//! The stream types of the watches are empty, because `encoded_stream` sends their messages past tonic's
+//! encoder.
 
 use crate::collections::collection_key;
 use crate::encoded_stream::{self, Encoded};
@@ -209,7 +212,8 @@ impl Documents for GrpcApi {
 }
 
 impl GrpcApi {
-    /// Takes the memory and the thread for converting these items.
+    /// Reserves the memory for converting these items. If they are large, the call continues on another
+    /// thread.
     pub(crate) async fn hold_items<'a>(
         &self,
         items: impl Iterator<Item = &'a CollectionItem> + Clone + Send,
@@ -231,8 +235,9 @@ impl GrpcApi {
         loop {
             let mut rest = &batch.events.states[..];
             let mut bytes: usize = rest.iter().map(event_bytes).sum();
-            // A batch that is too large sends its last events ahead, one at a time and without a position. It
-            // never is a page of the listing, because those are smaller.
+            // A batch that is too large sends its last events ahead, one at a time and without a position.
+            // The position comes with the rest, so a client that resumes from it has had all events. Such a
+            // batch is never a page of the initial listing, because those are smaller.
             while let [first @ .., last] = rest
                 && !first.is_empty()
                 && bytes > RESPONSE_BYTES_MAX
@@ -259,7 +264,8 @@ impl GrpcApi {
         let bytes = batch.events.states.iter().map(event_bytes).sum();
         let mut grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
         let (form, events) = (self.value_form(), Arc::clone(&batch.events));
-        // Apart from the position, watchers that get the same events get the same message.
+        // Watchers that get the same events can share one encoded message, unless it has a position of their
+        // own.
         let shared = if batch.position.is_none() { events.encoding(form) } else { None };
         if let Some(message) = shared.and_then(OnceLock::get)
             && grant.resize(message.len()).is_ok()

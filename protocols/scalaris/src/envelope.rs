@@ -81,13 +81,13 @@ pub enum Calls {
 /// Reserves this many bytes of the memory budget, or returns an error.
 pub type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Error>;
 
-/// Parses a request body.
+/// Parses a request body. `page` is the endpoint that has received it, which determines the methods.
 pub fn calls(page: Page, kind: ContentKind, bytes: &[u8]) -> Calls {
     calls_within(page, kind, bytes, &|_| Ok(()))
 }
 
-/// Parses a request body, reserving memory for JSON trees and logs before building them. If a reservation
-/// fails, its error is the response.
+/// Like `calls`, but reserves memory for JSON trees and transaction logs before building them. If a
+/// reservation fails, its error is the response.
 pub fn calls_within(page: Page, kind: ContentKind, bytes: impl AsRef<[u8]>, reserve: Reserve<'_>) -> Calls {
     let json = body::text(kind, bytes.as_ref())
         .ok_or_else(|| Error::standard(-32700))
@@ -99,7 +99,8 @@ pub fn calls_within(page: Page, kind: ContentKind, bytes: impl AsRef<[u8]>, rese
 }
 
 fn parse_within(text: &str, reserve: Reserve<'_>) -> Result<Json, Error> {
-    // A shorter text cannot hold more calls than a batch may have.
+    // Only a long text is scanned for its memory and its number of calls. An element of a batch takes at
+    // least two bytes, so a shorter text cannot exceed `BATCH_MAX`.
     const { assert!(json_scan::SCANNED_BYTES_MIN <= 2 * BATCH_MAX) };
     if text.len() >= json_scan::SCANNED_BYTES_MIN {
         let mut batch = 0;
@@ -130,7 +131,8 @@ fn calls_of(page: Page, json: &Json, reserve: Reserve<'_>) -> Result<Calls, Erro
     Ok(Calls::Batch(items.iter().map(|j| item(page, j)).collect()))
 }
 
-/// The memory needed for a call's transaction log, if the log is large.
+/// The memory needed for a call's transaction log, if the log is large. Only `req_list` takes one, as a token
+/// in its first parameter.
 fn log_bytes(call: &Json) -> usize {
     let Some(Json::Array(params)) = call.member("params") else { return 0 };
     match (call.member("method"), params.first()) {
@@ -147,6 +149,7 @@ fn protocol_error(code: i32) -> Item {
     Item::Error { id: Json::Null, error: Error::standard(code) }
 }
 
+/// Parses one call. `Error::standard` has the meanings of the codes.
 fn item(page: Page, json: &Json) -> Item {
     match json.member("jsonrpc") {
         None => {}

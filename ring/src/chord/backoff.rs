@@ -20,7 +20,8 @@ impl BackoffTimer {
         self.deadline
     }
 
-    /// Doubles the interval up to the maximum and schedules the next run, up to a quarter early (jitter).
+    /// Doubles the interval up to the maximum, and schedules the next run. The random number `jitter` makes
+    /// that run early by 0 to 1023 parts in 4096, so by up to a quarter of the interval.
     pub(super) fn back_off(&mut self, now: Time, jitter: u32) {
         let interval = self.intervals.next_delay();
         self.deadline = now + (interval - interval / 4096 * (jitter % 1024));

@@ -1,4 +1,5 @@
-//! The information that a node gossips about itself. All of it is advisory.
+//! The information that a node gossips about itself, which is its *entry* in the member table. All of it is
+//! advisory.
 
 use super::health::{Health, Impairment};
 use super::leadership::{Fitness, Leadership};
@@ -35,7 +36,7 @@ pub struct MemberInfo {
     pub incarnation: u64,
     /// Its lifecycle state.
     pub state: MemberState,
-    /// Its position on the ring.
+    /// Its position on the hash ring.
     pub position: Position,
     /// The number of partitions of which it is a member.
     pub replicas: u32,
@@ -103,6 +104,7 @@ impl MemberInfo {
     pub(super) fn change_since(&self, earlier: &MemberInfo) -> EntryChange {
         let placed =
             |m: &MemberInfo| (m.node, m.state, m.position, m.layout, m.impairment(), m.wants_replacement());
+        // The *standing* ranks members as leaders, and so is an input to the placement.
         let standing = |m: &MemberInfo| m.fitness().map(|f| f.standing).unwrap_or_default();
         if placed(self) != placed(earlier)
             || standing(self) != standing(earlier)
@@ -125,10 +127,12 @@ impl MemberInfo {
 /// What has changed in a member's entry, which decides how the change spreads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EntryChange {
-    /// Only its counts of keys and bytes or its load, which every write changes. The member tells those that
-    /// it monitors. The others get the entry in reply to a digest, which avoids duplicates.
+    /// Only its counts of keys and bytes or its load, which every write changes. The member tells the nodes
+    /// that its failure detector monitors. The others get the entry when they compare their tables
+    /// (`exchange`), which avoids duplicates.
     Figures,
-    /// Something else on which the placement does not depend. It is also piggybacked on probes.
+    /// Something else on which the placement does not depend. It is also piggybacked on the failure
+    /// detector's messages.
     Report,
     /// Its state, or an input to the placement. It also justifies extra messages.
     Membership,

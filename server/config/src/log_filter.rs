@@ -32,7 +32,7 @@ const OTHER_CRATES: [&str; 13] = [
     "kvnode", "base", "config", "errors", "cli", "dht", "messages", "ring", "paxos", "store", "proto",
     "client", "jsonrpc",
 ];
-/// Filter targets that are not named after the crate or module that they select.
+/// Filter targets that are not named after the crate or module that they select, each with the real path.
 const ALIASES: [(&str, &str); 7] = [
     ("kvnode::access", "auth"),
     ("kvnode::http", "http_server"),
@@ -135,6 +135,8 @@ fn directives(text: &str) -> Vec<&str> {
 pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
     let (mut default_level, mut modules, mut is_about_us) = (None, Vec::new(), false);
     for part in directives(text) {
+        // A directive is `level`, `target` or `target=level`. A target may end with a span filter, as in
+        // `dht[span{field=1}]=debug`, whose own `=` does not count.
         let end_of_span = part.rfind(']').unwrap_or(0);
         let (target, word) = match part.get(end_of_span..).and_then(|rest| rest.find('=')) {
             Some(at) => part.split_at(end_of_span + at),
@@ -168,6 +170,8 @@ pub fn filter(text: &str, is_shared: bool) -> Result<String, String> {
             modules.push(format!("{module}={level}"));
         }
     }
+    // A filter that names our modules leaves only errors to the rest (invariant 2). One that names only
+    // libraries does not change this program's usual level.
     let default_level = default_level.unwrap_or(if is_about_us { "error" } else { "info" });
     if default_level != "off" {
         modules.push(format!("{STARTUP_TARGET}=info"));
@@ -200,6 +204,7 @@ pub fn expand_aliases(filter: &str) -> String {
     }
     // Of two directives for one target the later counts, so those that were written come last.
     added.extend(filter.split(',').map(str::to_owned));
+    // A module in `NESTED` logs under the path of its crate.
     for directive in &mut added {
         let first = directive.split([':', '=']).next();
         if let Some((_, parent)) = NESTED.iter().find(|(name, _)| first == Some(name)) {

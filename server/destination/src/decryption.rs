@@ -37,14 +37,17 @@ impl Decryption {
         })
     }
 
-    /// Checks the origin of the last one of a ring's backups, and returns the keys that may open it.
+    /// Checks that the last backup in `history`, which are those of one ring, is not for a retired key after
+    /// an earlier one had a newer key. Returns the keys that may open it.
     pub fn of_last(&self, storage: &dyn Storage, history: &[StoredBackup]) -> Result<Decryption, Diagnostic> {
         let Some((chosen, earlier)) = history.split_last() else { return Ok(self.clone()) };
         let keys = origin::check(storage, &self.keys, self.trusted, chosen, earlier)?;
         Ok(Decryption { keys, ..self.clone() })
     }
 
-    /// The content of a file. `fix` says how a user can accept that it is not encrypted.
+    /// The decrypted content of a file. With a secret, an unencrypted file is refused if the command has
+    /// selected it, or if its name ends with `.age` and so claims that it is encrypted. `fix` says how a user
+    /// can accept such a file.
     pub fn open(&self, mut file: Box<dyn Read>, path: &str, fix: &str) -> Result<Box<dyn Read>, FileError> {
         let mut start = Vec::new();
         file.by_ref().take(ring::to_u64(START_BYTES)).read_to_end(&mut start)?;

@@ -1,5 +1,9 @@
 //! The points in time to which a ring can be restored: its full backups and its deltas, in their true order.
 //!
+//! A ring numbers its attempts at full backups. A chain is identified by that *sequence number* of its base,
+//! and a delta's name also has the number of the latest `attempt` at its time. A *listing* has the names and
+//! sizes of a destination's files.
+//!
 //! Invariants:
 //! 1. Only listings are read.
 //! 2. A delta after a missing link is still a point. So a restore of it fails and names that link, and never
@@ -65,6 +69,7 @@ pub struct Points {
 #[derive(Debug)]
 struct Chain {
     listed: ListedChain,
+    /// The full backups with its sequence number, each with its size.
     bases: Vec<(BackupName, u64)>,
     forked_from_s: Option<u64>,
 }
@@ -206,6 +211,8 @@ pub(crate) fn links(
     last: DeltaName,
 ) -> Vec<StoredChainLink> {
     let path = chain.path(last);
+    // The first delta names its base by a short hash, the `tag`. If that delta's name is lost, any base will
+    // do.
     let base = match bases.iter().find(|(name, _)| path[0].is_none_or(|first| first.parent == tag(name))) {
         Some((name, bytes)) => {
             StoredChainLink { name: name.to_string(), time_s: Some(name.time_s), bytes: Some(*bytes) }
@@ -228,7 +235,8 @@ pub(crate) fn links(
     [base.clone()].into_iter().chain(deltas).collect()
 }
 
-/// The deltas of a chain without its dead ends. In a fork, it is not known which these are.
+/// The deltas of a chain without its dead ends: of those with one number, only the `survivor`, from which the
+/// ring went on. In a fork, it is not known which that is, so all stay.
 fn points_of(chain: &ListedChain, listing: &Listing) -> Vec<(DeltaName, StoredBackup)> {
     let forked_from = chain.forked_from();
     let point = |&Delta { name, bytes, .. }: &Delta| {

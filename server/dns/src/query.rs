@@ -88,6 +88,8 @@ impl Query {
         if record_type != RecordType::OPT {
             return read_with_length(decoder).map(drop);
         }
+        // An OPT record has its version and flags in place of a TTL, and the sender's limit on the size of a
+        // response in place of a class.
         let [_, version, flags @ ..] = ttl.to_be_bytes();
         let dnssec_ok = EdnsFlags::from(u16::from_be_bytes(flags)).dnssec_ok;
         let previous = self.opt.replace(Opt { payload_bytes: class, dnssec_ok, version });
@@ -97,6 +99,7 @@ impl Query {
             let _code = options.read_u16().ok()?;
             read_with_length(&mut options)?;
         }
+        // A query may have only one OPT record, in the additional section and with the root as its name.
         (previous.is_none() && is_additional && owner.is_root()).then_some(())
     }
 }

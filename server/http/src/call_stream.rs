@@ -1,9 +1,12 @@
 //! `kvnode.v1.Calls/Exchange`: a client's unary calls, packed into one stream.
 //!
 //! Each call gets an account of its own in the memory budget, and is then served by the code that serves a
-//! single call: its protocol's fast path, or the [`Router`]. The calls are numbered in their order, and a
-//! call is *taken* once the node has promised it a result. When the stream begins to end, the node sends the
-//! *count* of the taken calls, and the client sends the others again on a new stream.
+//! single call: its protocol's fast path, or the [`Router`], which is the *slow path*. Each result goes
+//! through a *slot* into the stream's *outbox*, from which results are sent in any order.
+//!
+//! The calls are numbered in their order, and a call is *taken* once the node has promised it a result. When
+//! the stream begins to end, the node sends the *count* of the taken calls, and the client sends the others
+//! again on a new stream.
 //!
 //! Invariants:
 //! 1. No call waits for another. A stream that cannot take a call ends instead.
@@ -51,7 +54,7 @@ use tonic::{Code, Status};
 const LIFETIME: Duration = Duration::from_secs(10);
 /// How long the client has to close its side. Until then, ending the response would reset the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// So many calls are submitted without asking for admission again.
+/// So many calls are submitted before the stream waits again for the event loop to admit more.
 const CALLS_PER_ADMISSION: usize = 64;
 /// The first so many bytes of a large message contain all fields of its call except the request itself.
 const HEAD_BYTES: usize = 1 << 10;
@@ -64,6 +67,7 @@ pub(crate) struct CallStream {
     core: CoreHandle,
     /// The index of the protocol that serves the calls.
     protocol: usize,
+    /// The head of the stream's request, from which each call takes its headers and credentials.
     head: Request<()>,
     account: Account,
     outbox: Arc<Outbox>,
@@ -150,6 +154,7 @@ impl CallStream {
             repetition::mark_direct(&mut headers);
         }
         let Ok(mut responses) = responder.into_stream_with(headers) else { return };
+        // An empty message tells the client that the stream is open.
         if responses.send_data(Message::new().into_framed(), false).is_err() {
             return;
         }
@@ -166,7 +171,8 @@ impl CallStream {
         self.router.server.api.info().access.authenticate(self.head.headers(), self.head.extensions())
     }
 
-    /// The caller, if a single call would still be served for it.
+    /// The caller, if a single call would still be served for it (invariant 3). Otherwise the stream ends,
+    /// and the client gets the error when it opens the next.
     fn caller(&self) -> Option<Caller> {
         if self.router.is_for_other_ring(&self.head) { None } else { self.authenticate().ok() }
     }
@@ -190,6 +196,8 @@ impl CallStream {
         Ok(status)
     }
 
+    /// Reads messages and takes their calls, and returns why it has stopped. The memory for a message is
+    /// reserved before the rest of it is read, and the stream ends if there is none.
     async fn take_calls(&self, requests: &mut Requests) -> End {
         let (mut ticket, mut grant) = (AdmissionTicket::default(), self.account.grant(Class::Requests));
         loop {
@@ -237,6 +245,7 @@ impl CallStream {
         ResultSlot::new(&self.outbox, number, account.grant(Class::Responses))
     }
 
+    /// Takes one call, and starts to serve it. Fails if the stream has to end instead (invariant 1).
     fn take_call(&self, caller: &Caller, call: Call<'_>, message: &Bytes) -> Result<(), End> {
         let (server, accounts) = (&self.router.server, &self.router.client.accounts);
         let account = accounts.begin_call();
@@ -345,6 +354,7 @@ impl CallStream {
         let mut has_sent_count = false;
         while !has_sent_count || self.answered.get() < self.taken.get() {
             poll_fn(|context| {
+                // Once `read` has ended, the count is due at once, and only this loop can notice a reset.
                 let has_ended = !self.takes_calls.get();
                 if has_ended && !has_sent_count {
                     return Poll::Ready(Ok(()));

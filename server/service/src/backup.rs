@@ -172,7 +172,8 @@ fn restore_id(run: Option<v1::RestoreRun>) -> Result<RestoreId, Diagnostic> {
     })
 }
 
-/// The entries of a block, whose memory is held until the call is answered.
+/// Decodes a block of a backup file. The memory of its entries stays in the call's account until the call is
+/// answered.
 async fn decode_block(account: &Account, bytes: Bytes) -> Result<Vec<BackupEntry>, Diagnostic> {
     let block = Block::from_bytes(bytes).map_err(|e| e.diagnose("the block"))?;
     let content_bytes = block.content_bytes();
@@ -210,7 +211,9 @@ impl Api {
         Ok(())
     }
 
-    /// Closes an empty ring to clients, unless the backup exceeds this node's limits.
+    /// Begins a restore by closing an empty ring to clients, unless the backup exceeds this node's limits. In
+    /// the response, `is_loaded` means that an interrupted restore of this backup has loaded every block, and
+    /// `is_awaited` that the ring was created with `--await-restore`.
     pub async fn begin_restore(
         &self,
         r: v1::BeginRestoreRequest,
@@ -235,6 +238,7 @@ impl Api {
         let begin = BackupRequest::BeginRestore { backup: r.fingerprint, first_version: r.first_version };
         let reply = match self.backup_step(begin).await {
             Err(error) if error.diagnostic().code == errors::RING_NOT_EMPTY => {
+                // The error is extended by examples of what the ring holds.
                 return Err(self.with_contents(error.diagnostic().clone()).await.into());
             }
             reply => reply?,
@@ -242,6 +246,7 @@ impl Api {
         let BackupReply::RestoreBegun { restore, is_loaded } = reply else { return Err(mismatch(reply)) };
         let restore = Some(v1::RestoreRun { fingerprint: restore.backup, run: restore.run });
         let source = (r.source_ring != 0).then_some((RingId(r.source_ring), r.source_time_ms));
+        // Records that this ring takes over the data of the backup's ring.
         node.begin_restored_tenure(node.ring_id().await?, source).await?;
         let is_awaited = node.node_status().await?.availability.awaits_restore;
         Ok(v1::BeginRestoreResponse { restore, is_loaded, is_awaited })
@@ -261,7 +266,7 @@ impl Api {
         self.backup_step(BackupRequest::FinishRestore { restore: restore_id(r.restore)? }).await.map(drop)
     }
 
-    /// Moves a collection to a revision above `above`, which it returns, and compacts it there.
+    /// Moves a collection to a revision above `above`, compacts it there, and returns that revision.
     pub async fn raise_revision(&self, collection: Key, above: u64) -> Result<u64, ApiError> {
         let reply = self.backup_step(BackupRequest::RaiseRevision { collection, above }).await?;
         if let BackupReply::Revision(revision) = reply { Ok(revision) } else { Err(mismatch(reply)) }

@@ -105,12 +105,15 @@ pub(crate) fn is_nearly_full(members: &[MemberView], info: &ServerInfo) -> bool 
         })
 }
 
-/// The finding about the quotas of the whole ring, and until when it counts as current.
+/// A cache of the finding about collections that have reached their quotas, with the time until which it is
+/// current. Computing the finding takes a listing of all collections.
 #[derive(Debug, Default)]
 pub(crate) struct FullQuotas(Mutex<(Option<Finding>, Option<Instant>)>);
 
 impl FullQuotas {
-    /// A caller that asks continually accepts a listing that is older by `grace`.
+    /// The finding, which is renewed first if it is out of date. A caller that asks continually accepts a
+    /// listing that is older by `grace`. The lock is held during the listing, so that concurrent callers
+    /// share one. If the listing fails, the last finding stays.
     pub(crate) async fn finding(
         &self,
         handle: &NodeHandle,

@@ -106,6 +106,10 @@ struct Filling<'a> {
 impl Filling<'_> {
     /// Whether the page needs no further round. `is_repeated` says that the last one has not read its whole
     /// span.
+    ///
+    /// Any page ends when it is large, and when its time is up unless it is `NotEmpty` and has no entry yet.
+    /// `Quick`, `NotEmpty` and pages of usage also end at their limit. A `Full` page goes on until an entry
+    /// does not fit, which shows that another page follows.
     fn is_enough(&self, is_repeated: bool) -> bool {
         let (entries, limit) = (self.page.entries(), page_keys(self.query.limit));
         let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
@@ -119,6 +123,8 @@ impl Filling<'_> {
             }
     }
 
+    /// What the next round may return. A count, and usage without folders, list no entries and need no limit
+    /// on keys.
     fn budget(&self) -> PageBudget {
         let keys_max = match (self.query.shows, self.query.fill) {
             (Shows::Count, _) => usize::MAX,
@@ -151,6 +157,8 @@ impl Filling<'_> {
             }
             scan.budget = self.budget();
             let began = Instant::now();
+            // Sums over partitions add up only if all stop at one bound, which `end_of_count` chooses for a
+            // round that needs one.
             let end = if exact_end.is_some() { exact_end } else { self.api.end_of_count(&scan).await };
             end.iter().for_each(|end| scan.end_at(end));
             let round = self.api.read_round(self.query, &scan, &mut self.page).await?;
@@ -191,6 +199,7 @@ impl Filling<'_> {
     /// Adds those of the keys that do match. Returns whether the page had no room for one of them.
     async fn add_all(&mut self, mut found: Vec<Found>) -> Result<bool, ApiError> {
         if self.unread.order.is_none() {
+            // Some keys are hidden from clients, such as plain keys that are not UTF-8.
             found.retain(|found| !self.unread.hides(&found.item.key));
         }
         let (api, query, revision) = (self.api, self.query, self.page.revision);
@@ -201,6 +210,7 @@ impl Filling<'_> {
         let resolve = |found: Found| rounds::until(deadline, Box::pin(api.resolve(query, revision, found)));
         let mut reads = stream::iter(unresolved).map(resolve).buffered(UNRESOLVED_READS_MAX);
         for mut found in found {
+            // The page does not wait for the read of a key that would not fit.
             if found.is_unresolved && !self.query.shows.has_sums() && self.bytes_with(&found).is_none() {
                 return Ok(true);
             }
@@ -211,6 +221,7 @@ impl Filling<'_> {
                 continue;
             } else if let Some(read) = read.transpose()? {
                 self.page.age = older(self.page.age, read.age);
+                // Without a result, the key is gone or does not match.
                 let Some(resolved) = read.value else { continue };
                 found = resolved;
             } else if found.is_unresolved {
@@ -312,6 +323,7 @@ impl Api {
         filling.set_revision(query.page.as_ref().map_or(query.revision, |token| token.revision));
         // A collection is read in a snapshot by reading it at the revision that it had then.
         if let (Some(name), Some(id), 0) = (&query.collection, query.snapshot, filling.page.revision) {
+            // A collection that was empty then has no such revision, and gives an empty page.
             let Some(revision) = self.revision_in_snapshot(id, name).await? else { return Ok(filling.page) };
             filling.set_revision(revision);
         }

@@ -153,6 +153,7 @@ impl Records {
         if evaluated.evaluation == Evaluation::Complete {
             self.install_commit(version, *tx, participants, accesses, &intents);
             if let Some(ticket) = ticket {
+                // `true` records the ID as committed.
                 self.commits.record(version, ticket.id, true);
             }
             // The first sending may still be on its way, and must not count as new once this ID is forgotten.
@@ -176,6 +177,9 @@ impl Records {
         if let Some(tx) = tx {
             let participants = match participants {
                 Participants::Unplaced(_) => participants.clone(),
+                // For watches of whole transactions, the conclusion has the places in the other participants,
+                // and this entry's own place completes them. `self.placed` passes them to the events that
+                // `install` records below.
                 Participants::Placed(others) => {
                     let places = others.and(Place {
                         partition: tx.partition,
@@ -260,6 +264,7 @@ impl Records {
         let horizon = &mut self.tx_state.get_or_insert_default().horizon;
         horizon.last_repetition = version;
         let forgotten = horizon.ids;
+        // This records the ID as denied, unless it has an outcome already.
         let was_committed = self.commits.record(version, id, false);
         if was_committed {
             CommandResult::Committed

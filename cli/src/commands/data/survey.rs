@@ -1,4 +1,8 @@
 //! Reads a whole data directory, past any damage, and describes it.
+//!
+//! Damage is of two kinds. A damaged snapshot costs only one replica's data, which other members restore. Any
+//! other damage to the WAL, here called the log, keeps the node from starting. A replica is *truncated* if it
+//! may have lost writes in such a gap.
 
 use crate::output::{Output, columns, print_stderr, rows};
 use dht::{Replay, ReplaySummary};
@@ -36,6 +40,7 @@ impl Survey {
         let (mut replay, mut log_damage, mut reported) = (Replay::default(), Vec::new(), Instant::now());
         // Gaps are then reported by the summary, and do not stop the rest of a batch from being applied.
         replay.skip_damage();
+        // A first pass, without progress reports, finds the streams of snapshots that the replay has to load.
         let needed = dir.needed_streams(|_| ()).map_err(|e| diagnose(&e))?;
         let report = dir.scan(|found| match found {
             Found::Damage(damage) => {
@@ -80,6 +85,8 @@ impl Survey {
         self.summary.node.as_ref().is_some_and(|node| node.is_outdated)
     }
 
+    /// Whether an operator has removed the node. A node that has left by itself is retired too, but does not
+    /// count.
     pub(super) fn is_removed(&self) -> bool {
         self.summary.node.as_ref().is_some_and(|node| !node.has_left && node.retired.contains(&node.id))
     }

@@ -1,4 +1,8 @@
 //! What an import has done, or would do.
+//!
+//! A *record* is a key with its value in the imported file. With `--delete`, the import also deletes the keys
+//! that the file lacks. It then begins with a dry run, the *preview*, and leaves alone the keys that others
+//! change after that.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +33,9 @@ impl Sample {
 
 #[derive(Default)]
 pub(super) struct Counts {
+    /// Records whose key did not exist.
     pub(super) created: u64,
+    /// Records that have replaced their key's value.
     pub(super) overwritten: u64,
     /// Records whose key already had the same value.
     pub(super) unchanged: u64,
@@ -37,9 +43,9 @@ pub(super) struct Counts {
     pub(super) kept: u64,
     /// The line and key of the first record that was not written because its key has a different value.
     pub(super) first_kept: Option<(u64, String)>,
-    /// The keys that the file does not have: those that are deleted, and those that stay because they have a
-    /// lease.
+    /// With `--delete`, the keys that are deleted because the file lacks them.
     pub(super) deleted: u64,
+    /// With `--delete`, the keys that the file lacks, but that stay because they have a lease.
     pub(super) leased: u64,
     /// The indexes in `Prefixes` of those under which the preview of `--delete` has found keys to delete.
     pub(super) prefixes_with_deletions: BTreeSet<usize>,
@@ -74,7 +80,7 @@ impl Counts {
         self.created + self.overwritten
     }
 
-    /// The number of records, if none was left alone because its key had changed.
+    /// The number of records. It lacks those that count as `changed`, so it is exact only if there are none.
     pub(super) fn read(&self) -> u64 {
         self.written() + self.unchanged + self.kept
     }
@@ -84,6 +90,7 @@ impl Counts {
         self.created > self.overwritten + self.unchanged + self.kept
     }
 
+    /// Counts a write. A `replaced_version` of 0 means that the key did not exist.
     pub(super) fn count_written(&mut self, replaced_version: u64) {
         *if replaced_version == 0 { &mut self.created } else { &mut self.overwritten } += 1;
     }

@@ -34,7 +34,7 @@ pub(super) struct Registration {
     key: String,
     ttl: Duration,
     lease: Option<Lease>,
-    /// A lost lease to which the entry may still be attached.
+    /// A lost lease to which the entry may still be attached (invariant 3). Dropping a lease revokes it.
     superseded: Option<Lease>,
     has_registered: bool,
 }
@@ -60,6 +60,7 @@ impl Registration {
         loop {
             let current = health.borrow_and_update().clone();
             let changed = async {
+                // Without a sender the health never changes again, so the last result stays in force.
                 if health.changed().await.is_err() {
                     std::future::pending().await
                 }
@@ -67,6 +68,7 @@ impl Registration {
             match current {
                 None => changed.await,
                 Some(Err(why)) => {
+                    // With a lease, `deregister` prints the reason instead.
                     if self.lease.is_none() && self.superseded.is_none() {
                         print_stderr(format!("{} is unhealthy: {why}", self.label));
                     }
@@ -99,6 +101,8 @@ impl Registration {
         ));
     }
 
+    /// Writes the entry, and writes it again whenever it is lost or altered (invariant 1). Returns only if
+    /// the ring refuses it before any registration has succeeded.
     async fn maintain(&mut self, value: &Value) -> Result<!, Error> {
         let mut last_problem = None;
         loop {
@@ -144,8 +148,8 @@ impl Registration {
     /// Waits until the entry that was written at `revision` may no longer be right, and says why.
     async fn wait_for_change(&self, value: &Value, revision: u64) -> String {
         let Some(lease) = &self.lease else { return "it has no lease".to_owned() };
-        // Another process that registers the same instance is left alone. This one takes over when that entry
-        // goes.
+        // The same value under any lease (0 means none) counts as intact. So another process that registers
+        // the same instance is left alone, and this one takes over when that entry goes.
         let is_intact = |item: &Item| item.value.as_ref() == Some(value) && item.lease != 0;
         let changed = async {
             let mut watch = self.services.watch(Span::key(&self.key), Some(revision + 1)).await?;
@@ -178,7 +182,7 @@ pub(super) fn is_denied(e: &Error) -> bool {
 }
 
 /// Whether retrying is futile, as with a wrong token. An overloaded node rejects requests too, but only for a
-/// while.
+/// while, and such errors have the exit code `Timeout`.
 pub(super) fn is_refusal(e: &Error) -> bool {
     let exit = e.detail().and_then(|d| errors::lookup(&d.code)).map(|code| code.exit);
     matches!(e, Error::Rejected(_)) && exit != Some(errors::Exit::Timeout)

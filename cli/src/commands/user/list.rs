@@ -12,7 +12,8 @@ fn yes(is_set: bool) -> String {
     if is_set { "yes" } else { "" }.to_owned()
 }
 
-/// The users of a file have neither roles nor passwords, and no columns for them.
+/// Lists the ring's users if `is_ring`, and otherwise those of a users file. The latter have neither roles
+/// nor passwords, and no columns for them.
 pub(super) fn users(all: &[v1::User], is_ring: bool) -> Output {
     let quoted = |all: &[String]| all.iter().map(|p| format!("'{p}'")).collect::<Vec<_>>().join(" ");
     let inside = |e: &UserEntry| -> Vec<String> {
@@ -72,6 +73,7 @@ pub(super) fn users(all: &[v1::User], is_ring: bool) -> Output {
     Output::new(columns(&table), json!({ "users": json }), table)
 }
 
+/// Lists a user's tokens. An expiry of 0 means never.
 pub(super) fn tokens(user: &v1::User) -> Output {
     let describe = |token: &v1::UserToken| {
         let (id, expires_s) = (token_id(&token.hash), Some(token.expires_seconds).filter(|at| *at > 0));

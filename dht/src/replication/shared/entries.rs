@@ -1,7 +1,9 @@
 //! Builds the entries of a shared log from the proposals of its partitions.
 //!
 //! Each proposal of a joined partition becomes a part of the *draft*, which is the shared log's next entry.
-//! The draft is proposed when it is full, and at the end of each flush.
+//! The draft is proposed when it is full, and at the end of each *flush*, in which the node sends its pending
+//! messages. A shared log has a `PartitionId` of its own, and its `term` is what this node keeps while it
+//! leads that log.
 //!
 //! Invariants:
 //! 1. A partition's proposals enter the shared log in their order, and before its release.
@@ -52,6 +54,7 @@ impl Replicas {
     pub(crate) fn can_propose_together(&self, ids: &[PartitionId]) -> bool {
         let log_of = |id: &PartitionId| {
             let log = &self.all.get(*id)?.log;
+            // A sealed leader proposes nothing more, because its last entry ends the membership.
             if log.is_serving() && !log.is_sealed() { log.shared_log() } else { None }
         };
         let first = ids.first().and_then(log_of);
@@ -98,6 +101,8 @@ impl Replicas {
             draft.work_bytes += replica.records.work_bytes(command) + part_cost_bytes(&ctx.config);
         }
         draft.parts.push(part);
+        // The gateways of these members wait for the part, so they are told when the leader has synced the
+        // entry.
         for member in replica.log.take_awaiting() {
             if !draft.awaited_by.contains(&member) {
                 draft.awaited_by.push(member);

@@ -1,5 +1,6 @@
-//! The fields that the parameter `filter` can name in each kind of element. The fields of the service mesh
-//! exist, and are empty.
+//! The fields that Consul's parameter `filter` can name in each kind of element of a response. A field is at
+//! its path (`Direct`), or in each element of a list (`InElements`). The fields of the service mesh are
+//! `Omitted`: a filter may name them, but they are always empty.
 //!
 //! Each function takes a field's path, such as `["Meta", "version"]`, and returns `None` if it is unknown.
 
@@ -45,7 +46,8 @@ pub(crate) fn check(path: &[&str]) -> Option<(Place, FieldType)> {
     }
 }
 
-/// Such an element has the fields of its node, and those of its instance with the prefix `Service`.
+/// An entry of the catalog has the fields of its node, and those of its instance with the prefix `Service`.
+/// Two are renamed: the node's `Meta` is `NodeMeta`, and the instance's `Service` is `ServiceName`.
 pub(crate) fn catalog_entry(path: &[&str]) -> Option<(Place, FieldType)> {
     match path {
         ["ServiceName"] | ["NodeMeta", _] => Some((Direct, Text)),

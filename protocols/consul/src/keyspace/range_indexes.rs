@@ -55,6 +55,9 @@ impl RangeIndexes {
         }
     }
 
+    /// The index of a range that was read as `read` says. This node knows the changes only after
+    /// `known_after`, so `agree` raises the floor to that if necessary. `patience` limits the wait for each
+    /// such step, and is zero for a very stale read.
     pub(super) async fn index_of(&self, span: &KeyRange, read: ReadAt) -> u64 {
         let (known_after, changed_at) = {
             let changes = self.changes_up_to(read).await;
@@ -107,10 +110,13 @@ impl RangeIndexes {
             if after >= revision {
                 return;
             }
+            // `false` leaves out the previous values.
             let Ok(batch) = self.node.collections().history(&self.collection, after, false).await else {
                 return;
             };
             let mut changes = self.changes.lock();
+            // Another query may have started the changes anew meanwhile, and the batch then does not continue
+            // them.
             if changes.up_to == after {
                 for revision in &batch.revisions {
                     revision

@@ -98,6 +98,10 @@ pub(crate) enum RegistryChange {
 type Planned = Result<(), Error>;
 
 /// Authorizes a change and adds its writes to a plan.
+///
+/// An ID is `local` to the node, and the empty one stands for the node itself. In `authorize_write` and
+/// `authorize_change`, the name `None` stands for all services. Only a host has a `host_health`, which is its
+/// check `HOST_CHECK`.
 pub(crate) struct Planner<'a, 'r> {
     pub(crate) plan: &'a mut Plan<'r>,
     pub(crate) caller: &'a Caller,
@@ -227,6 +231,7 @@ impl Planner<'_, '_> {
     fn register_check(&mut self, new: &NewCheck, additions: &Additions) -> Planned {
         let (registry, id, owner) = (self.plan.registry, self.id(&new.id), self.id(&new.record.service_id));
         self.authorize_check(&id)?;
+        // Reserved are the maintenance IDs of all but the check's owner, and on a host the ID of its health.
         if (new.id == NODE_MAINTENANCE || new.id.starts_with(SERVICE_MAINTENANCE))
             && new.id != maintenance_id(&owner.local)
             || new.id == HOST_CHECK && registry.host_health(self.node).is_some()
@@ -243,6 +248,7 @@ impl Planner<'_, '_> {
         if owner.local.is_empty() {
             authorize_write(self.caller, None)?;
             if old.is_none() {
+                // Concurrent additions to the node could otherwise exceed the limit on its checks together.
                 self.plan.depend_on_no_new_check(self.node);
             }
         } else {
@@ -283,6 +289,7 @@ impl Planner<'_, '_> {
     }
 }
 
+/// The error for an instance that does not exist. Its status is 404 only in a change of maintenance mode.
 fn unknown_service(id: &Id, is_maintenance: bool) -> Error {
     let status = if is_maintenance { StatusCode::NOT_FOUND } else { StatusCode::INTERNAL_SERVER_ERROR };
     Error::not_registered(status, format!("ServiceID {:?} does not exist", abbreviate(&id.local)), id)

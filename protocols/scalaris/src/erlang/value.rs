@@ -1,4 +1,5 @@
-//! Conversion between terms and stored values. `docs/reference/scalaris.md` has the table.
+//! Conversion between Erlang's values, which it calls terms, and stored values. `docs/reference/scalaris.md`
+//! has the table.
 //!
 //! Invariants:
 //! 1. A term that is stored and read again equals the original, except that the members of a `{struct, _}`

@@ -1,4 +1,5 @@
-//! Converts the response of a gRPC service to a JSON body.
+//! Converts the response of a gRPC service to a JSON body. The text can be much larger than the message, so
+//! its memory is taken from the call's account while it is written.
 
 use crate::text::Pieces;
 use crate::transcoder::Transcoder;
@@ -43,6 +44,7 @@ struct Lines {
 }
 
 impl Lines {
+    /// The next piece of the body, or `None` at the end of the stream.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if let Some(piece) = self.line.next() {
             return Ok(Some(piece));
@@ -62,6 +64,7 @@ impl Lines {
             drop(waiting);
             let line =
                 transcoder.write(&kind, message, envelope, &|bytes| account.hold(Class::Responses, bytes));
+            // A stream has no answer that would release what `hold` has taken, so each line does.
             account.settle();
             line
         });
@@ -87,6 +90,7 @@ impl Transcoder {
         let held_bytes = account.held_bytes(Class::Responses);
         let surplus = account.force(Class::Responses, held_bytes / TEXT_SURPLUS_DIVISOR);
         let paid_bytes = Cell::new(held_bytes + surplus.bytes());
+        // The text first uses up `paid_bytes`, and only what exceeds them is taken from the budget.
         let reserve = |bytes: usize| {
             let paid = paid_bytes.replace(paid_bytes.get().saturating_sub(bytes));
             account.hold(Class::Responses, bytes.saturating_sub(paid))

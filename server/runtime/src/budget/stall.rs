@@ -67,7 +67,10 @@ impl Stall {
         Poll::Ready(())
     }
 
-    /// Returns whether the watch has to end. `is_alone` says that no other kind of call would end with it.
+    /// Counts one check, and returns whether the watch has to end. A stalled watch ends if watches hold too
+    /// much memory, or a request that waits for memory has asked for that (`shortage`). One that is merely
+    /// slow ends only if such a request has asked for that too, and `is_alone`: no other kind of call would
+    /// end with it.
     fn count_check(&mut self, budget: &Budget, is_alone: bool) -> bool {
         self.idle_for += CHECK_INTERVAL;
         let is_scarce = budget.watch_bytes.load(Ordering::Relaxed) > budget.capacity() / WATCHES_DIVISOR;

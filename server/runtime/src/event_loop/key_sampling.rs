@@ -1,4 +1,5 @@
-//! Passes the keys of requests to the statistics of hot keys.
+//! Passes the keys of requests to the statistics of hot keys. Under load, those count only a sample of the
+//! accesses, and `record_access` returns a weight for each access in that sample.
 //!
 //! Only the keys that a request names one by one count, and ranges do not. A transaction's keys count in the
 //! call that has their steps, and not again when the commit checks its earlier reads.
@@ -37,6 +38,7 @@ pub(super) fn record_keys(hot: &HotKeys, request: &Request, kind: OperationKind)
     let range = |collection, span| _ = single_key(span).map(|key| hot.record_access(Some(collection), key));
     let all = |collection, txn| visit_keys(txn, &mut |key| _ = hot.record_access(Some(collection), key));
     match request {
+        // The node's own reads for its readiness do not count, and neither does the ring's own collection.
         _ if kind == OperationKind::Probe => {}
         Request::Get { key } | Request::Change { key, .. } => plain(key),
         Request::Keys(query) if let KeyQuery::One(key) = &**query => plain(key),

@@ -6,7 +6,11 @@
 //!
 //! A connection reaches one node, but messages may be for other nodes that had or have the address. A message
 //! without a connection to its recipient is *held*. The task connects for the oldest held message, and drops
-//! those whose recipient turns out not to be there (`departed`).
+//! those whose recipient turns out not to be there (`departed`). The recipient `NodeId::ANY` stands for
+//! whichever node is at the address.
+//!
+//! If full-size packets get lost on the path, a connection uses smaller ones (`mtu_limit`), and is replaced
+//! once they pass again.
 
 use super::connect::{PeerConnection, connect, wait_for_full_mtu};
 use super::departed::Departed;
@@ -65,6 +69,8 @@ struct LinkState {
 }
 
 impl LinkState {
+    /// Queues a message on the connection if that reaches its recipient, and otherwise holds it. Beyond the
+    /// size limit, the oldest held messages are dropped.
     fn push(&mut self, next: HeldMessage, peers: &Peers) {
         if let Some(open) = self.open.as_mut().filter(|open| open.reaches(next.to)) {
             return open.push(next.message, next.wire_bytes, next.attachment);
@@ -105,6 +111,7 @@ impl Link {
         let state = &mut *self.state.borrow_mut();
         if !has_bypassed {
             let wire_bytes = size_estimate(&message);
+            // A message that this node only relays for another is charged to the budget for outbound frames.
             let is_relayed = matches!(&message, Message::Relay { origin, .. } if origin.id != peers.me.id);
             let attachment =
                 Attachment { trace, _grant: is_relayed.then(|| peers.outbound.charge(wire_bytes)) };
@@ -217,6 +224,9 @@ enum DisconnectReason {
     Rotated,
 }
 
+/// The link's task. Until the link closes, it connects to the recipient of the oldest held message, writes
+/// while that connection lasts, and backs off after failures. If those last for `unreachable_after`, it drops
+/// all held messages.
 async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
     let options = &peers.options;
     let mut backoff = Backoff::new(options.backoff_min, options.backoff_max);
@@ -248,6 +258,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                 {
                     info!(peer = %peer, "peer is reachable again");
                 }
+                // A peer that has proved no token is disconnected once this node requires one.
                 let refused = token::until_refused(&peers, connection.is_proved);
                 let reason = tokio::select! {
                     biased;
@@ -260,6 +271,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                     DisconnectReason::MtuRestored => is_mtu_restored = true,
                     DisconnectReason::Broken(cause) => {
                         debug!(peer = %peer, cause, "connection lost");
+                        // The process at the address may have ended, so any durable node may be there next.
                         gone.forget_durable();
                         notify_lost(&link, &on_input, &[peer.id]);
                         // Keep backing off if connections break right after they open.
@@ -314,7 +326,8 @@ async fn connect_and_report(
     let is_occupied = result.as_ref().err().is_none_or(PeerError::may_hide_member);
     *has_stranger = !is_occupied && !matches!(result, Err(PeerError::Connect { .. }));
     report(if is_occupied { AddressReport::Occupied } else { AddressReport::Vacant });
-    // A proxy in front of a node that is cut off closes its connections, so `Closed` shows nothing.
+    // These errors show that something at the address has answered, and that it is no member. `Closed` is not
+    // among them, because a proxy in front of a node that is cut off closes its connections too.
     if let Err(
         PeerError::Connect { is_refused: true, .. }
         | PeerError::NotKvnode { .. }
@@ -324,6 +337,7 @@ async fn connect_and_report(
     {
         report(AddressReport::Refused);
     }
+    // Handshakes with a ring have failed ever since this node started, as with other security settings.
     if result.is_err() && peers.lockout().is_some() {
         report(AddressReport::LockedOut);
     }
@@ -379,6 +393,7 @@ async fn write_all_messages(
     };
     let (rotated, mut rotated_at) = (rotations.next(), None::<Instant>);
     tokio::pin!(ended, idle, wider, rotated);
+    // The sender's jobs that encode frames in the background, and the frame that one has just finished.
     let (mut encoding, mut encoded) = (JoinSet::new(), None);
     let (mut is_mtu_restored, mut is_stalled) = (false, false);
     loop {

@@ -23,6 +23,7 @@ const FUTURE_REVISIONS_MAX: u64 = 100;
 /// old revision. A request does not name its ring, so only its distance from the current revision tells it
 /// apart from a watch that waits for a future revision on purpose.
 fn is_from_earlier_ring(from: u64, now: u64) -> bool {
+    // A collection that was never written, as in a new ring, allows a watch only up to its next revision.
     let is_unwritten = now <= 1;
     from > now + if is_unwritten { 1 } else { FUTURE_REVISIONS_MAX }
 }
@@ -41,8 +42,8 @@ pub struct WatchCursor {
 }
 
 impl WatchCursor {
-    /// A cursor before revision `from`, or after the current revision `now`. Returns `None` if `from` is so
-    /// far in the future that it must be a revision of an earlier ring.
+    /// A cursor before revision `from`, or without one, after the current revision `now`. Returns `None` if
+    /// `from` is so far in the future that it must be a revision of an earlier ring.
     pub fn new(hub: Arc<WatchHub>, now: u64, from: Option<u64>) -> Option<WatchCursor> {
         if from.is_some_and(|from| is_from_earlier_ring(from, now)) {
             return None;

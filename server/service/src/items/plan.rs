@@ -1,5 +1,9 @@
 //! Turns the operations on a collection's keys into one edit, and the edit's result into their replies.
 //!
+//! Either the partition runs an operation (`add_step`), or the node has evaluated it and only its write
+//! remains (`add_entry`). The operation's *requirements*, such as that its key exists, become the edit's
+//! conditions. An edit's results are *lost* if they were too large to keep or to send.
+//!
 //! Invariant: an edit writes each key once, so a requirement sees the same state before the edit as just
 //! before its operation.
 
@@ -47,6 +51,7 @@ impl EditBuilder {
     pub(super) fn add_step(&mut self, step: &ItemStep) {
         let (key, mut exists, mut projection) = (&step.key, None, Projection::Keys);
         for requirement in &step.requirements {
+            // The revision 0 requires a missing key, and every other requirement an existing one.
             exists = Some(!matches!(requirement, Requirement::Revision(0, _)));
             self.txn.compares.push(match requirement {
                 Requirement::Revision(revision, _) => {
@@ -73,8 +78,8 @@ impl EditBuilder {
         self.txn.success.push(op);
     }
 
-    /// Adds the write that the node has computed for a key, if there is one. The commit checks the entry's
-    /// read.
+    /// Adds the write of a key's entry in the transaction log, if it has one. The commit checks the entry's
+    /// read, which is the key's revision, or 0 if the key was missing.
     pub(super) fn add_entry(&mut self, key: &Key, entry: KeyEntry) {
         let op = match entry.write {
             None => return,
@@ -86,8 +91,8 @@ impl EditBuilder {
         self.txn.success.push(op);
     }
 
-    /// Without a value, the key keeps its own. `exists` says whether the key exists when the edit is applied;
-    /// `None` if no condition fixes that.
+    /// A put. Without a value, the key keeps its own, and `put(None)` below keeps its lease. `exists` says
+    /// whether the key exists when the edit is applied, and is `None` if no condition fixes that.
     fn put(&mut self, key: &Key, value: Option<Value>, expiry: ItemExpiry, exists: Option<bool>) -> Op {
         let put =
             |lease| Op::Put(Put { key: key.clone(), value: value.clone(), lease, include_previous: false });
@@ -111,7 +116,7 @@ impl EditBuilder {
     }
 }
 
-/// An edit whose condition never holds.
+/// An edit whose condition never holds, for a commit that the partition is to deny.
 pub(super) fn failing_edit(key: &Key) -> CollectionEdit {
     CollectionEdit::Txn(Txn {
         compares: vec![compare(key, Relation::Less, CompareOperand::Version(0))],

@@ -44,14 +44,16 @@ pub enum LoginError {
     TooMany,
 }
 
-/// A password that was found to be right.
+/// A password that was found to be right: what the ring stored of it then, a fast hash of it, and the token
+/// of its login.
 struct Verified {
     stored: Password,
     digest: String,
     login: String,
 }
 
-/// The logins of one user, with the last that succeeded. It exists only while one runs or waits.
+/// The queue of one user's logins (invariant 3). It keeps the last success, so that the waiting logins with
+/// the same password need no slow hash. It exists only while one runs or waits.
 type UserQueue = tokio::sync::Mutex<Option<Verified>>;
 
 /// The failed logins of one user.
@@ -94,6 +96,8 @@ impl PasswordLogins {
         })
     }
 
+    /// Waits for a *turn*, the right to hash one password (invariant 1). The hashing thread has to own it,
+    /// because that thread goes on even if its caller is dropped.
     async fn turn(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.hashing).acquire_owned().await.expect("the semaphore is never closed")
     }

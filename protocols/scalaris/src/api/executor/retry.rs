@@ -1,4 +1,5 @@
-//! Retries a request list that is a whole transaction, after it has met a conflict.
+//! Retries a request list that is a whole transaction, after it has met a conflict. A *request list* is
+//! Scalaris' list of operations, which may end with a commit.
 //!
 //! The first run is optimistic. For a retry, the core runs the list under key locks, so that it commits
 //! however contended its keys are. Where Scalaris' semantics differ from the store's, the list is evaluated
@@ -39,7 +40,7 @@ impl Retries {
         self.deadline.is_some_and(|deadline| Instant::now() < deadline)
     }
 
-    /// Waits for the next retry. Returns false if there is none.
+    /// Waits for the next retry, unless it is the first. Returns false if there is none.
     pub(super) async fn pause(&mut self) -> bool {
         if !self.has_time() {
             return false;
@@ -59,13 +60,14 @@ pub(super) fn without_result(request: &Request) -> Outcome {
 
 impl Executor<'_> {
     /// Lets the core run the list, and returns an outcome for each request. `None` means that nothing was
-    /// applied.
+    /// applied: the list has an operation that the core cannot run, or the transaction has not committed.
     pub(super) async fn commit_under_locks(
         &self,
         requests: &[Request],
     ) -> Result<Option<Vec<Outcome>>, ApiError> {
         let operations = requests.iter().filter(|request| **request != Request::Commit);
         let Some(steps) = operations.map(|request| self.step(request)).collect() else { return Ok(None) };
+        // `conflicts` marks this as a retry.
         let request = TxRequest { steps, commit: true, conflicts: 1, ..TxRequest::default() };
         let reply = self.request_core(CoreRequest::Transact(Box::new(request))).await?;
         if matches!(reply, Reply::Failed(Failure::Unknown { .. })) {
@@ -79,6 +81,7 @@ impl Executor<'_> {
                 Outcome::Ok
             }
         };
+        // The last outcome is that of the commit.
         let outcomes = done.results.into_iter().map(outcome).chain([Outcome::Ok]);
         Ok(matches!(done.outcome, TxOutcome::Committed(_)).then(|| outcomes.collect()))
     }
@@ -91,6 +94,8 @@ impl Executor<'_> {
             Operation::Read => None,
             Operation::ReadPart(_) => return None,
             Operation::Edit(edit) => {
+                // An element to remove from a list may be stored in another form that Erlang takes for equal.
+                // The store would miss it (`needs_stored_list`).
                 Some(transaction::change(edit).ok().filter(|c| !self.equality.needs_stored_list(c))?)
             }
         };

@@ -1,4 +1,8 @@
-//! Information about the process and its ring, and stopping the process.
+//! Answers the administrative calls of Scalaris' Erlang and Java clients: information about the process and
+//! its ring, virtual nodes, and stopping the process, which Scalaris calls a *VM*.
+//!
+//! Results are written as Erlang terms. `tagged("a")` begins the pair `{a, _}`, and `nil` ends a list that
+//! `begin_list` has begun.
 
 use super::Execution;
 use super::results::{ResultFormat, reserve_value};
@@ -40,6 +44,7 @@ impl Execution<'_> {
             }
             AdminCall::Vm(VmCall::ShutdownNodes(selection)) => nodes.stop(api, selection, out).await?,
             AdminCall::Vm(VmCall::GetOtherVms(max)) => self.other_processes(max, out).await?,
+            // A *partner* is another process that could take this one's data.
             AdminCall::Vm(VmCall::ShutdownVm) if !has_partner(api).await? => _ = out.atom("no_partner_found"),
             AdminCall::Vm(VmCall::ShutdownVm) | AdminCall::Stop => {
                 virtual_nodes(api.info())?.shut_down();
@@ -134,7 +139,8 @@ fn write_ip(out: &mut Writer, ip: IpAddr) {
     };
 }
 
-/// The newest bucket comes first, because the Java client takes the first as the current one.
+/// Writes the means and the deviations of the latency, each as a series over buckets of time. The newest
+/// bucket comes first, because the Java client takes the first as the current one.
 fn write_latencies(out: &mut Writer, buckets: &[LatencySummary]) {
     let series = |out: &mut Writer, of: fn(&LatencySummary) -> f64| {
         out.list(buckets.len(), buckets.iter().rev(), |out, bucket| {
@@ -162,6 +168,7 @@ fn write_ring_check(out: &mut Writer, status: &NodeStatus) {
     out.tagged("error").string(problem);
 }
 
+/// Adds numbers with the store's own arithmetic.
 fn sum(numbers: Vec<Value>) -> Result<Value, ApiError> {
     numbers.into_iter().try_fold(Value::int(0), |sum, by| {
         match (Change::AddOnNumber { by }).apply(&Record { version: 0, value: Some(sum.clone()) }, usize::MAX)

@@ -1,4 +1,5 @@
-//! What a node knows about the continuous backup, from the writes of its record.
+//! What a node knows about the continuous backup. The node that takes the deltas writes a `ChainRecord` to
+//! the ring's own collection, and every node observes those writes.
 //!
 //! The record says how old the saved state was when it was written, so a node that sees the write arrive need
 //! not rely on the writer's clock. Only for the first record that it sees, and after a long silence, does it
@@ -42,8 +43,11 @@ impl ChainView {
         let (now, mut seen) = (Moment::now(), self.0.lock());
         let saved_at = match &*seen {
             Some(before) if before.revision == revision => return,
+            // The write has saved nothing new.
             Some(before) if before.record.saved_time_ms == record.saved_time_ms => before.saved_at,
+            // Nothing was ever saved.
             _ if record.saved_time_ms == 0 => None,
+            // The write has just happened, and `lag_ms` is the age of the saved state at that time.
             Some(before) if age(before.written_at) <= SILENCE_MAX => Some(now.before(record.lag_ms)),
             Some(_) | None => Some(now.before(now.unix_ms().saturating_sub(record.saved_time_ms))),
         };
@@ -54,6 +58,7 @@ impl ChainView {
         self.0.lock().as_ref().map(|seen| seen.record.clone()).unwrap_or_default()
     }
 
+    /// The time since this node saw the last write of the record, or zero if it has seen none.
     pub(super) fn record_age(&self) -> Duration {
         self.0.lock().as_ref().map_or(Duration::ZERO, |seen| age(seen.written_at))
     }

@@ -1,7 +1,8 @@
 //! Saves the last writes before a node stops.
 //!
 //! A node cannot tell whether the others are about to stop too, and a cut needs them. So each stopping node
-//! writes a *request* to the ring, and stays until the holder of the turn for deltas has answered it.
+//! writes a *request* to the ring, and stays until the holder of the turn for deltas has answered it. A ring
+//! that takes only full backups (`is_continuous` is false) takes one of those instead.
 //!
 //! A memory-only node also writes a *mark*, which says that it stops. When all members have one, the ring's
 //! data is about to end. These *last nodes* then close to clients, and keep trying to save until
@@ -33,7 +34,7 @@ use telemetry::moment::Moment;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
-/// Only its revision matters.
+/// The key of the latest request. Only its revision matters, which orders the requests.
 pub(super) const REQUEST_KEY: &[u8] = b"backup/stop";
 /// A mark's key ends with the id of its node. Its value is empty, or `CLOSED` once the node acknowledges no
 /// more writes.
@@ -70,6 +71,8 @@ enum Attempt {
     Saved(Moment),
     /// The ring has never had any data.
     Needless,
+    /// Other members stay, and can save them. `save_briefly` also ends with this when the node turns out to
+    /// be among the last, which then continues with `save_finally`.
     LeftToOthers,
     Failed(String),
 }
@@ -102,7 +105,8 @@ async fn until(api: &Api, is_done: impl Fn(&RingRecords) -> bool) {
     _ = api.ring_collection.copies().wait_for(|copy| copy.as_deref().is_some_and(&is_done)).await;
 }
 
-/// Whether a full backup that was claimed after `before` has succeeded.
+/// Whether a full backup has begun and succeeded since `before` was read. A success without a `lag` does not
+/// count, because it has only read an existing base again.
 fn has_new_backup(before: &ScheduleRecord, now: &ScheduleRecord) -> bool {
     let is_new =
         now.success != before.success && now.success.as_ref().is_some_and(|last| last.lag().is_some());
@@ -132,11 +136,13 @@ impl Api {
                 last_writes = LastWrites::Replaced;
             }
         }
+        // Asks the task that takes the deltas to give up its turn, and waits briefly for that.
         view.stopping.cancel();
         _ = timeout(RELEASE_TIMEOUT, view.is_holding.subscribe().wait_for(|is_holding| !is_holding)).await;
         last_writes
     }
 
+    /// Makes a brief attempt to save, and if this node is among the last, goes on until `--stop-timeout`.
     async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) -> LastWrites {
         let (is_continuous, stop_timeout) = (settings.is_continuous, self.info.settings.core.stop_timeout);
         let deadline = Instant::now() + stop_timeout;
@@ -179,7 +185,8 @@ impl Api {
 
     /// The attempt that every stopping node makes. It ends early if the node turns out to be among the last.
     async fn save_briefly(&self, status: &NodeStatus, is_continuous: bool, may_be_last: bool) -> Attempt {
-        // A partition that only changes its leader must not keep a last node from writing its mark.
+        // A partition that only changes its leader must not keep a last node from writing its mark. So such a
+        // node counts only the partitions with too many members down.
         let lacking =
             if may_be_last { status.partitions_without_voters() } else { status.partitions_without_quorum };
         if lacking > 0 {

@@ -1,7 +1,9 @@
 //! Opens a standby at the last point that it has committed, after it has caught up. A *point* here is the
 //! source's state at one chain link. A promotion works even if the destination cannot be read.
 //!
-//! Each step is recorded before the next begins, so any node can finish a promotion that was interrupted.
+//! A promotion first commits no further stage, and checks that all partitions hold the point (`Stopping`). It
+//! then opens them (`Opening`). Each step is recorded before the next begins, so any node can finish a
+//! promotion that was interrupted. The *follower* is the node that applies the source's backups.
 //!
 //! Invariants:
 //! 1. No partition is opened before all hold the same point.
@@ -30,7 +32,8 @@ use tracing::{debug, info, warn};
 
 /// A step is repeated if the follower or another promotion has changed the record first.
 const STEPS_MAX: u32 = 20;
-/// How long the mark of the new tenure may delay the result. The schedule repeats it.
+/// How long it may delay the result to mark the new tenure in the destination. The backup schedule repeats
+/// that.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fails unless the standby may be opened at the point that it holds now.
@@ -44,7 +47,8 @@ fn check_point(point: &Point, caught_up: &CaughtUp, at: &str) -> Result<(), Diag
 }
 
 impl Api {
-    /// Opens a standby. It may be repeated.
+    /// Opens a standby. The work is an *errand*, which outlasts this call, and for which a repeated call
+    /// waits.
     pub async fn promote(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, ApiError> {
         self.handle.caller().authorize(Permission::Write(&[]))?;
         self.handle.caller().authorize(Permission::Administer("promote"))?;
@@ -71,6 +75,7 @@ impl Api {
         &self,
         asked: Option<(&CaughtUp, &str)>,
     ) -> Result<v1::PromoteResponse, Diagnostic> {
+        // It stays true if there was no step left to take.
         let mut was_open = true;
         for _ in 0..STEPS_MAX {
             let (record, read) = StandbyRecord::sync(self).await?;
@@ -95,10 +100,13 @@ impl Api {
                 (Promotion::NotAsked, Some((caught_up, at))) => {
                     check_point(&point, caught_up, at)?;
                     record.is_complete = caught_up.is_complete;
+                    // Withdraws the request that the follower look for new backups at once.
                     writes.push(Wanted::deletion());
                     (Promotion::Stopping, 0)
                 }
                 (Promotion::Stopping, _) => {
+                    // The result is the number of partitions that refuse. If there are any, the promotion is
+                    // withdrawn.
                     match self.take_standby_step(point.stage, StandbyStep::Apply).await? {
                         0 => {
                             let source =

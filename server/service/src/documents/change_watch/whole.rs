@@ -20,22 +20,25 @@ use runtime::budget::Work;
 use store::Index;
 use tokio::time::{Instant, timeout_at};
 
-/// The least time between two reads of the ends. Each transaction without places makes another one necessary.
+/// The least time between two reads of the ends. Each transaction whose events lack their places makes
+/// another read necessary.
 const ENDS_INTERVAL: Duration = Duration::from_millis(500);
 /// Events that wait for less do not count as lag, so that a consumer which keeps up has a lag of 0.
 const COUNTED_WAIT_MIN: Duration = Duration::from_secs(1);
 
-/// What a watch of whole transactions has besides any other.
+/// The state that only a watch of whole transactions has.
 #[derive(Debug)]
 pub(super) struct Whole {
     assembler: Assembler,
+    /// The assembler's part of the watcher's position, with its mark.
     pub(super) assembly: Assembly,
     /// Whether the last batch has only a part of a transaction.
     pub(super) is_partial: bool,
+    /// A batch that has left the assembler, but whose filtering has failed. The next call tries it again.
     taken: Option<Assembled>,
     /// The earliest time for the next read of the ends.
     ends_due: Instant,
-    /// Since when events wait, and none was delivered.
+    /// Since when events have waited in the assembler without any being delivered.
     stalled_since: Option<Instant>,
 }
 
@@ -61,7 +64,8 @@ impl Api {
     /// The end of each partition's log, if all of them answer.
     async fn log_ends(&self) -> Option<Vec<Index>> {
         let node = &self.handle.for_node();
-        // A crowd of watchers could otherwise leave the nodes no room for the sweeps of listings.
+        // This sweep waits for a slot as a listing does (`false`: one that is not stale). A crowd of watchers
+        // could otherwise leave the nodes no room for the sweeps of listings.
         let slot = self.account().enter(Work::Listing, false).await.ok()?;
         let reply = node.request(Request::ScanKeys(Box::new(Scan::of_ends()))).await;
         drop(slot);
@@ -72,7 +76,7 @@ impl Api {
             let Ok(Reply::History(answer)) = node.request(request).await else { return None };
             if let HistoryAnswer::End(index) = *answer { Some(index) } else { None }
         };
-        // A sweep waits for no election, and these reads do.
+        // A sweep leaves out the partitions without a leader. These reads wait for their elections.
         let missing: Vec<PartitionId> = swept.missing.iter().collect();
         let reads: Vec<_> = missing.iter().copied().map(read).collect();
         let answers = join_all(reads).await;
@@ -94,7 +98,7 @@ impl ChangeWatcher {
             Some(taken) => taken,
             None => self.assemble().await?,
         };
-        // The events have left the assembler, whose memory was reserved.
+        // The events' memory was reserved while they were in the assembler, so it cannot be refused now.
         self.memory.force(self.positions_bytes() + events_bytes(&taken.events));
         let unmatched = match self.find_unmatched(&taken.events).await {
             Ok(unmatched) => unmatched,
@@ -127,7 +131,9 @@ impl ChangeWatcher {
             whole.stalled_since = is_stalled.then(|| whole.stalled_since.unwrap_or_else(Instant::now));
             let has_mark_changed = whole.assembler.is_consistent() != whole.assembly.is_consistent;
             let has_news = !taken.events.is_empty() || has_mark_changed || self.unreachable != unreachable;
-            // A listing advances without events too.
+            // Without news, an empty batch is returned after at least one poll: if a listing of the existing
+            // keys is in progress, which advances without events too, or if the client has heard nothing for
+            // a while.
             if has_news || has_polled && (self.position.is_listing() || Instant::now() >= quiet_until) {
                 return Ok(taken);
             }
@@ -136,6 +142,8 @@ impl ChangeWatcher {
         }
     }
 
+    /// Gives the assembler the reply to one poll, and before that the ends of the logs if it needs them. The
+    /// ends are not read while a partition is unreachable, because all partitions have to answer.
     async fn feed_assembler(&mut self) -> Result<(), ApiError> {
         let wants_ends = self.unreachable == 0 && self.whole().assembler.needs_ends();
         let is_early = wants_ends && Instant::now() < self.whole().ends_due;

@@ -21,7 +21,9 @@ fn text(key: &Key) -> String {
     String::from_utf8_lossy(key.as_bytes()).into_owned()
 }
 
-/// Consul's flags and locks are parts of their keys, and are not listed.
+/// The response to an undo that has written these `revisions`. It counts all keys and lists the first ones,
+/// with their values if those are small. A key of Consul has further records for its flags and its lock,
+/// which are left out.
 pub(super) fn response(plan: &Plan, revisions: Vec<u64>) -> v1::UndoResponse {
     let small = |item: Option<&CollectionItem>| {
         item?
@@ -54,7 +56,8 @@ pub(super) fn response(plan: &Plan, revisions: Vec<u64>) -> v1::UndoResponse {
     response
 }
 
-/// `changed` has the keys with their current revisions.
+/// The error for keys that have changed since the revisions to undo. `changed` has them with their current
+/// revisions, which are 0 for a missing key. It is empty if the keys are not known.
 pub(super) fn conflict(selection: &Selection, changed: &BTreeMap<Key, u64>) -> ApiError {
     let named = || changed.iter().take(CONFLICT_KEYS_MAX).map(|(key, version)| (text(key), *version));
     let names: Vec<String> = named().map(|(key, _)| format!("\"{}\"", key_text(&key))).collect();
