@@ -1,10 +1,11 @@
 //! `kvnode agent`: what runs on each host in the place of Consul's client agent (`docs/guide/discovery.md`).
 //!
 //! Invariants:
-//! 1. It owns what is registered through it: it answers for that during an outage, and writes back what the
-//!    ring has lost.
-//! 2. It lends no rights. Its own token and certificate serve the heartbeat, DNS and the list of members.
-//!    Callers' requests, also those that it repeats, have the callers' tokens and other connections.
+//! 1. The agent keeps what callers have registered through it. While the ring is unavailable, it answers
+//!    requests about those registrations itself, and it writes back the ones that the ring has lost.
+//! 2. It lends no rights to callers. Its own token and certificate serve only the heartbeat, DNS and the list
+//!    of members. Callers' requests, also those that it repeats, carry the callers' tokens and use other
+//!    connections.
 //!
 //! `api` is the HTTP port, whose requests `forward` takes to a node. `host_routes` can answer from
 //! `registrations` instead, within the callers' `permissions`. `dns` asks the nodes about the zone.
@@ -41,7 +42,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long callers wait for the first heartbeat. Until then the host may count as dead, and get no session.
 const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(3);
-/// The time in which the response to `agent/leave` is sent, and the containers are deregistered.
+/// How long the agent keeps running after `agent/leave`, so that it can send the response and deregister the
+/// Docker containers that it has registered.
 const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 impl Host {
@@ -84,6 +86,8 @@ impl Ports {
         };
         let api = async {
             let tried = host.wait_for_contact(|contact| contact != Contact::Starting);
+            // If the first heartbeat has had no outcome in time, the agent starts to answer from its own
+            // records, as in an outage.
             if timeout(FIRST_HEARTBEAT_WAIT, tried).await.is_err() {
                 heartbeats::set_contact(host, Contact::Outage);
             }

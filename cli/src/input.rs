@@ -1,6 +1,7 @@
 //! Reads files and parses JSON, within the memory that this process may use.
 //!
-//! A tree of tiny objects takes hundreds of times the size of its text.
+//! Parsed JSON can take hundreds of times the size of its text, if it consists of tiny objects. Its size is
+//! therefore estimated before it is parsed.
 
 use client::Value;
 use config::{Layers, Settings};
@@ -27,6 +28,7 @@ fn bytes_max() -> u64 {
 
 fn check_size(text: &str) -> Result<(), String> {
     let bytes = u64::try_from(tree_bytes(text.as_bytes(), |_| ())).unwrap_or(u64::MAX);
+    // The first comparison spares ordinary inputs the work of `bytes_max`.
     if bytes <= BYTES_MAX_MIN || bytes <= bytes_max() {
         return Ok(());
     }

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 /// An error names at most this many of the machine's nodes.
 const NAMED_MAX: usize = 3;
 
-/// The node's settings, and the directory that their relative paths start from.
+/// The node's settings, and the directory that their relative paths start from. Without a `pid`, they have
+/// the flags of this container's node, if there is one, and this process's environment.
 fn settings_of(pid: Option<u32>) -> Result<(Layers, PathBuf), Diagnostic> {
     let Some(pid) = pid else {
         return Ok((local_node::server_flags().unwrap_or_default().layers()?, PathBuf::new()));
@@ -73,6 +74,8 @@ impl ClientOptions {
         let users = settings.users.and_then(|path| UsersFile::read(&directory.join(path)).ok());
         let of_root =
             || Some(auth::nodes_token_of(settings.root_token.as_ref()?.token(&directory).ok()?.as_str()));
+        // A token that the caller has given comes first. Otherwise it is the one with which nodes call each
+        // other, from the users file, or derived from the root token or the secret.
         self.token = self
             .token
             .or(users.map(|file| file.nodes).filter(|token| !token.is_empty()))
@@ -86,6 +89,7 @@ impl ClientOptions {
 pub(super) fn name_running_nodes(report: Diagnostic, target: &ClientOptions) -> Diagnostic {
     let endpoint = target.endpoints().join(",");
     let is_unreachable = could_not_connect(&report, &endpoint);
+    // With `--local` outside a container, a refused login suggests that the node's settings were not found.
     let lacks_settings =
         report.code.exit == Exit::Auth && target.local.is_some() && local_node::server_flags().is_none();
     if !is_unreachable && !lacks_settings {

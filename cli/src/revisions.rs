@@ -1,4 +1,5 @@
-//! Revisions of a collection as `undo` takes them, and as other commands name them for it.
+//! Parses the ranges of revisions that `kvnode undo` takes, and builds the `undo` command that other commands
+//! suggest after they have changed a collection.
 
 use errors::text::shell_word;
 use std::ops::RangeInclusive;
@@ -47,7 +48,9 @@ pub(crate) struct UndoCommand<'a> {
 }
 
 impl<'a> UndoCommand<'a> {
-    /// It lists the revisions if it can, because a range also has those of other clients.
+    /// The undo of `revisions`, which are in ascending order, or `None` if there are none. A few revisions
+    /// are listed one by one, and need no prefix. Many are named as one range, which also has the revisions
+    /// of other clients, so `prefix` then limits the undo to the command's keys.
     pub(crate) fn new(collection: &'a str, prefix: &'a str, revisions: &[u64]) -> Option<UndoCommand<'a>> {
         let all = *revisions.first()?..=*revisions.last()?;
         Some(match revisions.len() {

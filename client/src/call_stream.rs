@@ -101,6 +101,8 @@ impl CallStreams {
         Ok(None)
     }
 
+    /// Queues a call on the shared stream, or a large write on a stream of its own, and opens that stream if
+    /// necessary. `None` if the call must go on its own.
     fn submit(self: &Arc<Self>, path: &str, request: &dyn Encode, is_write: bool) -> Option<Pending> {
         let request_bytes = request.wire_bytes();
         let is_large = call_bytes(path, request_bytes) > SHARING_BYTES_MAX;
@@ -128,6 +130,7 @@ impl CallStreams {
                 }
                 match queue.push(path, request, request_bytes, is_write) {
                     Ok(pending) => return Some(pending),
+                    // The stream is still opening, and this call may not wait for it.
                     Err(Refusal::NotOpen) => return None,
                     Err(Refusal::Closed) => {}
                 }
@@ -144,6 +147,7 @@ impl CallStreams {
         pending
     }
 
+    /// Begins to open a stream. With `writes_wait`, it takes writes before it is open.
     fn open(self: &Arc<Self>, writes_wait: bool) -> Arc<Queue> {
         let queue = Arc::new(Queue::new(writes_wait));
         self.runtime.spawn(exchange::run(Arc::downgrade(self), self.transport.clone(), &queue));
@@ -161,6 +165,8 @@ impl CallStreams {
     /// Notes that a stream did not open. Returns what that means for the calls that have waited for it.
     fn on_refusal(&self, refusal: Status) -> Answer {
         let (code, is_from_node) = (refusal.code(), is_from_node(&refusal));
+        // Only calls on their own can get around a refusal by a proxy, or by a node that lacks streams or has
+        // no room for one.
         let is_about_streams = matches!(code, Code::Unimplemented | Code::ResourceExhausted);
         if is_never_sent(&refusal) || is_from_node && !is_about_streams {
             // On their own, the calls would fail in the same way, as with a node that is down or a wrong

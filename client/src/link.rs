@@ -50,15 +50,17 @@ impl Link {
         nearby.saturating_add(2 * *self.round_trip.lock())
     }
 
-    /// Counts bytes that were sent or received.
+    /// Counts bytes that were sent or received. It notes progress whenever the total passes a multiple of
+    /// `PROGRESS_BYTES`.
     pub(crate) fn count(&self, bytes: usize) {
         if self.bytes.fetch_add(bytes, Ordering::Relaxed) % PROGRESS_BYTES + bytes >= PROGRESS_BYTES {
             *self.progressed_at.lock() = Some(Instant::now());
         }
     }
 
-    /// The deadline of a wait from `since` to `until`, postponed while data moves: the response may be that
-    /// data, or behind it.
+    /// The deadline of a wait from `since` to `until`. It is postponed while data moves, because the response
+    /// may be that data, or behind it. For example, a wait from second 0 to 2 ends at second 9 if the last
+    /// progress was at second 7.
     pub(crate) fn postpone(&self, since: Instant, until: Instant) -> Instant {
         let gap = PROGRESS_GAP_MAX.min(until.saturating_duration_since(since));
         self.progressed_at.lock().map_or(until, |at| (at + gap).clamp(until, until + TRANSFER_TIME_MAX))

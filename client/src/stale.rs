@@ -70,6 +70,8 @@ impl Client {
             omit_value: false,
         };
         let call = |channel: Channel| channel.unary::<v1::GetResponse>(GET, &request);
+        // The leader is only the first node that is asked. With `UntilResponse`, each other node gets one
+        // more attempt after an error response, instead of retries until the deadline.
         match self.hedge(HEDGE_DELAY, Retry::UntilResponse, Target::Leader(key), Effect::Read, call).await {
             Ok((answer, node)) => {
                 let v1::GetResponse { value, version, stale } = answer;

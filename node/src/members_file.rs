@@ -40,7 +40,8 @@ const UPDATE_PAUSE: Duration = Duration::from_millis(100);
 /// How often the members are checked while one is missing, because no event says when it counts as gone.
 const MISSING_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Where a process keeps its members file.
+/// Where a process keeps its members file. `settings`, here and in the file, is a checksum of `--ring-name`
+/// and `--join` (invariant 3).
 #[derive(Clone, Debug)]
 pub(crate) struct MembersPlace {
     directory: PathBuf,
@@ -105,6 +106,7 @@ impl MembersFile {
         {
             info!(file = %self.path.display(), members = record.members.len(), "remembers members of its former ring");
             core.former_members = record.members;
+            // If the previous process has not left in good order, the wait for silent members has no limit.
             core.former_members_timeout = record.has_left.then_some(TIMEOUT_AFTER_LEAVING);
         }
     }
@@ -150,6 +152,9 @@ impl MembersFile {
         let is_exiting = status.phase == Phase::Left;
         // Without a quorum, it may be this node that is cut off.
         let has_quorum = !is_exiting && status.partitions_without_quorum == 0;
+        // The file omits this node, and the members that cannot return. An exiting node also omits those that
+        // leave with it. A member that is only gone, which may mean a long silence, is omitted only with a
+        // quorum.
         let is_out = |view: &MemberView| {
             let condition = view.condition;
             view.info.node == status.node
@@ -162,6 +167,7 @@ impl MembersFile {
         // A member that was dropped as gone is not taken up again.
         let is_current = |view: &MemberView| !view.condition.is_gone() || before.contains(&view.info.node);
         let known = views.iter().filter(|view| !is_out(view) && is_current(view));
+        // The bool is true for a member that is not live, so that it sorts last.
         let mut ranked: Vec<_> = known.map(|view| (!view.condition.is_live(), view.info.node)).collect();
         if !has_quorum {
             // The member table forgets the dead after an hour, but the file keeps them (invariant 2).

@@ -20,15 +20,18 @@ pub mod transaction_log;
 pub mod unary;
 pub mod watch_token;
 
-/// The header with which an agent names the only ring that may serve a request. A node that refuses it names
-/// its own ring in the response.
+/// The header with which an agent names the only ring that may serve a request. A node of another ring
+/// refuses the request, and names its own ring in this header of the response.
 pub const RING_HEADER: &str = "x-kvnode-ring";
-/// In a request for a stream of calls, the client's own address. In a response, it says that no proxy is in
-/// between.
+/// Detects a proxy between a client and a node. In a request for a stream of calls, it has the client's own
+/// address. If the node sees the connection come from that address, it puts the header into the response,
+/// which says that there is no proxy.
 pub const DIRECT_HEADER: &str = "x-kvnode-direct";
-/// The binary header of a call that must run at most once: 16 random bytes, and a point.
+/// The binary header with the ticket of a call that must run at most once: an ID of 16 random bytes, and a
+/// point.
 pub const TICKET_HEADER: &str = "x-kvnode-ticket-bin";
-/// Marks the response to the one sending that has used its ticket. That response holds for all sendings.
+/// Marks the response to the one sending of a call that has used the call's ticket. No other sending can run,
+/// so that response holds for all of them.
 pub const TICKET_USED_HEADER: &str = "x-kvnode-ticket-used";
 
 /// The client API, package `kvnode.v1`.

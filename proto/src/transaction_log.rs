@@ -51,6 +51,7 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     encoded.unwrap_or_default()
 }
 
+/// Whether a value that was read is too large to carry (invariant 2). `None` is a key that did not exist.
 fn is_omitted(read: &Option<store::Value>) -> bool {
     read.as_ref().is_some_and(|value| value.as_bytes().len() > READ_BYTES_MAX)
 }
@@ -82,6 +83,8 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
         return Err(PeerWireError::OutOfRange("version"));
     }
     let (mut log, rest): (TxLog, _) = postcard::take_from_bytes(rest)?;
+    // A log with neither keys nor ranges needs no trailer. The trailer is read field by field, so that the
+    // length of each list is checked first, and because it may end before `started_us`.
     if has_ranges || (!rest.is_empty() && !log.entries.is_empty()) {
         let (ring, rest) = postcard::take_from_bytes(rest)?;
         let (read_points, rest) = postcard::take_from_bytes(bounded_map(rest, log.entries.len())?)?;
@@ -94,6 +97,7 @@ pub fn decode(bytes: &[u8]) -> Result<TxLog, PeerWireError> {
             Vec::new()
         };
         log.trailer = TxLogTrailer { ring, read_points, ttls, started_us, ranges };
+        // The version has announced ranges, but there are none.
         if has_ranges && !log.has_ranges() {
             return Err(PeerWireError::OutOfRange("trailer"));
         }

@@ -119,6 +119,7 @@ pub struct Chord {
     /// cut off.
     lost: VecDeque<Peer>,
     /// Whether the current input changed the neighbours, and whether it changed the successor list.
+    /// `after_input` reports the first to the caller, and sends the new list to the predecessor.
     is_changed: bool,
     is_list_changed: bool,
     outputs: VecDeque<ChordOutput>,
@@ -213,6 +214,8 @@ impl Chord {
     /// Called when the failure detector declares `node` dead.
     pub fn peer_lost(&mut self, now: Time, node: NodeId) {
         self.queries.cancel(node);
+        // `true` remembers the node in `lost`, here and in `handle_timeout`. A node that leaves is not
+        // remembered.
         self.forget(now, node, true);
         self.after_input();
     }
@@ -243,6 +246,7 @@ impl Chord {
                 self.on_found(now, from, lookup, predecessor, successors);
             }
             ChordMessage::Closer { lookup, peers } => {
+                // This is false for a late reply, after which the next query has already been sent.
                 if self.lookups.on_closer(from, lookup, &peers) {
                     self.continue_lookup(now, lookup);
                 }
@@ -259,12 +263,15 @@ impl Chord {
                 }
             }
             ChordMessage::Introduce { peer } => {
+                // The peer may not know this node, and may be in another ring, unless it is the predecessor
+                // already.
                 if self.predecessor() != Some(peer) {
                     self.start_self_lookup(now, Some(peer.node));
                 }
             }
             ChordMessage::Leave { neighbours } => {
                 self.forget(now, from.id, false);
+                // These are the leaving node's predecessor and successor, which close the gap.
                 for peer in neighbours.iter().take(2) {
                     self.consider_neighbour(now, *peer);
                 }

@@ -19,7 +19,9 @@ pub struct RecordsCursor {
 }
 
 impl Records {
-    /// Continues a pass over the plain keys and the collections. Returns whether it is complete.
+    /// Continues a pass over the plain keys and the collections. Returns whether it is complete. When the
+    /// step's work is used up, `take_visit` returns false, and each inner `defragment` returns the key at
+    /// which to continue.
     pub fn defragment(&mut self, cursor: &mut RecordsCursor, heap: &mut dyn Heap) -> bool {
         if cursor.collection.is_none() {
             cursor.key = self.records.defragment(cursor.key.take(), heap);

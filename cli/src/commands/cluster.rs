@@ -143,11 +143,13 @@ impl Members {
             (columns(&links), link_rows(&members, exact))
         } else {
             let held = partitions_held(&client.ring().await.map_err(diagnose)?);
+            // A terminal does not show other members that have left.
             let shown: Vec<v1::Member> =
                 members.iter().filter(|m| is_piped() || m.is_self || !has_left(m)).cloned().collect();
             let shown = member_rows(&shown, &held, size_cell);
             let mut plain = columns(&if is_piped() { shown } else { narrowed(shown) });
-            // In a pipe, each line is a member.
+            // The links follow if there is a row besides the heading. They are omitted in a pipe, where each
+            // line is a member.
             if links.len() > 1 && !is_piped() {
                 plain = format!("{plain}\n{}", columns(&links));
             }
@@ -164,6 +166,8 @@ impl Ring {
         let client = target.connect().await?;
         let ring = client.ring().await.map_err(diagnose)?;
         let row = |p: &v1::Piece| {
+            // A terminal gets the partition's number, if the node has sent it. A pipe gets the offset in the
+            // ring, which has 32 hexadecimal digits.
             let bound = |partition: Option<u32>, offset: &str| {
                 partition.filter(|_| !is_piped()).map_or_else(|| offset.to_owned(), |n| n.to_string())
             };

@@ -123,10 +123,12 @@ fn open_read_only(path: &Path) -> Result<DataDir, Diagnostic> {
     DataDir::open_read_only(Arc::new(OsDisk::default()), path).map_err(|e| diagnose(&e))
 }
 
-/// An intact directory is rewritten too: it may be an old copy that no peer has refused yet.
+/// Rebuilds a directory's log from what is readable, and sets the original files aside. An intact directory
+/// is rewritten too: it may be an old copy that no peer has refused yet.
 fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
     let found = DataDir::open_read_only(Arc::new(OsDisk::default()), path).and_then(|dir| dir.node_id());
-    // Opening for writing would create the directory and its lock file.
+    // A directory that is missing, or has no log (`Ok(None)`), is refused here, because opening it for
+    // writing would create it and its lock file. Other errors are left to the steps below.
     if matches!(found, Ok(None) | Err(storage::Error::NotFound { .. })) {
         return Err(diagnose(&storage::Error::NotFound { path: path.to_owned() }));
     }
@@ -159,5 +161,6 @@ fn recover(path: &Path, is_confirmed: bool) -> Result<Output, Diagnostic> {
     }
     output.json["executed"] = true.into();
     output.json["set_aside"] = original.into();
+    // The survey's exit code reports the damage from before the recovery, so it is replaced.
     Ok(Output { exit: Exit::Done, has_changed: true, ..output })
 }

@@ -337,7 +337,9 @@ impl Cas {
             Ok(version) => return Ok(version),
             Err(e) => e,
         };
-        // The write was not applied. `put --file` stores bytes, so retry with the strings as bytes.
+        // `put --file` stores bytes, which differ from a string with the same text. So the swap is tried
+        // again with the strings as bytes, if the stored value is those bytes, or is too large to be in the
+        // error (`None`).
         if let (Error::Conflict { detail, value, .. }, Some(old_bytes)) = (&first, text_as_bytes(&old))
             && detail.code == errors::VALUE_DIFFERS.code
             && value.as_ref().is_none_or(|stored| *stored == old_bytes)
@@ -368,6 +370,7 @@ impl Incr {
             false => keys.add_on_number(&self.key, by, self.ttl).await,
         };
         let (version, sum) = sum.map_err(|e| with_type_hint(diagnose(e.clone()), &e, None))?;
+        // The addition was applied, even if the node no longer has the sum.
         let sum = sum.map(|s| json::to_json(&s.decode()));
         let shown = sum.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         let json = json!({ "key": self.key, "version": version, "value": sum });

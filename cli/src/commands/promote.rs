@@ -49,6 +49,7 @@ impl Promote {
         let (status, ring) = (client.status().await.map_err(diagnose)?, ring_name(&client, target).await);
         if !self.yes {
             match &status.standby {
+                // A promotion has begun already, so there is nothing left to confirm.
                 Some(standby) if standby.is_promoting => {}
                 Some(standby @ v1::Standby { lag_ms: Some(lag_ms), .. }) => {
                     confirm(&warning(&ring, standby, *lag_ms))?
@@ -59,11 +60,13 @@ impl Promote {
                 }
             }
         }
+        // The request has only the file's name, without a directory. An empty name asks for the newest point.
         let at = self.at.as_deref().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
         let done = retried(format, || client.promote_with(v1::PromoteRequest { at: at.to_owned() })).await?;
         let (time, lag_ms) =
             (point_time_text(done.point_time_ms / 1000), status.standby.as_ref().and_then(|s| s.lag_ms));
-        // A repeated call finds the ring open.
+        // A retry of this command's own call finds the ring open, which the status from before the call tells
+        // apart from an earlier promotion.
         let has_changed = !done.was_open || status.standby.is_some();
         let plain = match has_changed {
             true if done.is_complete => {

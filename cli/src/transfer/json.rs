@@ -161,7 +161,7 @@ pub(super) struct Parser {
     position: Position,
     /// Whether the last record of the current array was Consul's.
     was_consul: Option<bool>,
-    /// The admin partition and namespace of Consul's first key.
+    /// The admin partition and namespace of the first record of Consul, which all others must share.
     scope: Option<String>,
     /// The first members that are not imported.
     ignored: BTreeSet<String>,
@@ -182,6 +182,8 @@ impl Parser {
         self.ignored.iter().map(|name| format!("the member \"{name}\" is not imported")).collect()
     }
 
+    /// The next record with the number of its first line, or `None` at the end of the input. `bounds`
+    /// collects the marks of an export's start and end, which show whether the file was cut short.
     pub(super) fn read(
         &mut self,
         text: &mut Text<impl Read>,
@@ -218,6 +220,8 @@ impl Parser {
             (Some(format), _) => Ok(format == FileFormat::Consul),
             _ if fields.flags.is_some() => Ok(true),
             _ if self.position == Position::TopLevel || fields.type_name.is_some() => Ok(false),
+            // This is an element of an array without `flags` and `type`. It is not Consul's if the element
+            // before was not, or if it is the first and does not fit Consul's form.
             (None, Some(false)) => Ok(false),
             (None, None) if !fields.may_be_consul() => Ok(false),
             (None, _) => {
@@ -305,6 +309,7 @@ fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
             if is_in_string {
                 is_in_string = is_escaped || byte != b'"';
                 is_escaped = !is_escaped && byte == b'\\';
+                // A string cannot span lines, so the object ends here, and the JSON parser reports it.
                 return byte == b'\n';
             }
             // A record that lacks its closing bracket ends where the next one starts.
@@ -329,6 +334,7 @@ fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
         object.push_str(&rest[..bytes]);
         text.consume(bytes);
         if end.is_some() || bytes == 0 {
+            // The object has ended early at a misplaced `{`. `bytes` is 0 only at the end of the input.
             if depth > 0 && !is_in_string && bytes > 0 {
                 return Err(ReadError::new(line, "the record that starts here lacks a '}' or a ','", FIX));
             }
@@ -340,6 +346,8 @@ fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
 }
 
 impl Fields {
+    /// Parses a record, or failing that an element of Consul's HTTP response, whose members are in Pascal
+    /// case. If both fail, the error is about the first form.
     fn parse(object: &str) -> Result<Fields, JsonError> {
         value::parse_json(object).and_then(Fields::without_misspellings).or_else(|e| {
             let ConsulPair { key, flags, value, namespace, partition, .. } =

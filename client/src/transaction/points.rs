@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. The clock decides only when a point is replaced. Any point is safe for a commit that has not been sent
 //!    yet.
-//! 2. A point that has reserved keys or postponed forgetting serves one commit, and is not cached.
+//! 2. A point serves only one commit, and is not cached, if it has reserved keys or is for a large commit.
+//!    For a large commit, the partition is asked to remember commit IDs for longer.
 
 use super::retries::Retry;
 use crate::Client;

@@ -48,7 +48,7 @@ pub enum Query {
     /// A summary of each of these leases that exists. The leader refuses it as too large if the summaries
     /// do not fit into a message, or while it is deleting many keys.
     LeaseSummaries(Vec<LeaseId>),
-    /// What the revisions have changed in a range, backwards from a place. Needs protocol 10.
+    /// What the revisions have changed in a range, backwards from a given change. Needs peer protocol 10.
     Revisions(Box<(KeyRange, ChangePlace)>, PageBudget),
 }
 
@@ -89,7 +89,7 @@ pub enum QueryData {
     Lease(Option<LeaseView>),
     /// To [`Query::Renew`]: the TTL of each lease in seconds, or `None` if it does not exist.
     Renewed(Vec<(LeaseId, Option<u64>)>),
-    /// To [`Query::Summary`], without the rate.
+    /// To [`Query::Summary`], without `operations_per_second`.
     Summary(Box<CollectionSummary>),
     /// To [`Query::Versions`].
     Versions(VersionPage),

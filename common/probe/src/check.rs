@@ -1,4 +1,5 @@
-//! One health check: its URL, and a run of it.
+//! Parses the URL of a health check, and runs the check once over HTTP, TCP or gRPC. The *target* is the
+//! service that is checked. The caller opens the connection, and decides whether to follow a redirect.
 
 use crate::grpc_health;
 use crate::http_client::{self, explain_tls_error};
@@ -99,6 +100,7 @@ impl HealthCheck {
         }
         let port = match uri.port_u16() {
             Some(port) => port,
+            // Something follows the host, but the parser has not accepted it as a port.
             None if authority != host => return Err("its port is not a number up to 65535".to_owned()),
             None if protocol != Protocol::Http => return Err("it has no port".to_owned()),
             None if is_secure => 443,
@@ -139,6 +141,7 @@ impl HealthCheck {
         for (name, value) in headers {
             let invalid = || format!("its header {} is not valid", errors::abbreviate(name));
             let name: HeaderName = name.parse().map_err(|_| invalid())?;
+            // These two must match the body that is really sent, so the given ones are ignored.
             if name != CONTENT_LENGTH && name != TRANSFER_ENCODING {
                 self.headers
                     .try_append(name, value.parse().map_err(|_| invalid())?)
@@ -172,8 +175,8 @@ impl HealthCheck {
         self.call(connect, timeout).await.unwrap_or_else(|cause| Outcome::no_response(&cause))
     }
 
-    /// The request that follows a redirect. The headers may have credentials, so they go to no other host,
-    /// and do not leave TLS.
+    /// The request that follows a redirect, or `None` if this is no redirect to an HTTP URL. The headers may
+    /// have credentials, so they go to no other host, and not from TLS to plain HTTP.
     fn redirected(&self, status: StatusCode, location: &str) -> Option<HealthCheck> {
         let url = Url::parse(&self.url).ok()?.join(location).ok()?;
         let mut next =
@@ -187,12 +190,14 @@ impl HealthCheck {
         if next.host.eq_ignore_ascii_case(&self.host) && (next.is_secure || !self.is_secure) {
             next.headers.clone_from(&self.headers);
         }
+        // A configured Host header was meant for the server at the original port.
         if next.port != self.port {
             next.headers.remove(HOST);
         }
         Some(next)
     }
 
+    /// Runs the check. The error is the reason why there was no response.
     async fn call(
         &self,
         connect: impl Future<Output = io::Result<MaybeTlsStream>>,
@@ -225,7 +230,8 @@ impl HealthCheck {
         }
         let response = http_client::send(stream, &self.authority, request);
         let mut response = timeout_at(deadline, response).await.map_err(late)?.map_err(failed)?;
-        // The status alone decides, whatever happens to the body.
+        // The status alone decides, so a body that is late or broken only ends this loop. The start of the
+        // body is kept for the output, and the rest is dropped.
         let (mut body, mut dropped_bytes) = (Vec::new(), 0);
         while dropped_bytes < DRAINED_BYTES_MAX
             && matches!(timeout_at(deadline, response.read_into(&mut body)).await, Ok(Ok(true)))

@@ -155,6 +155,8 @@ impl Routing {
                         fail(ctx, purpose);
                     }
                 }
+                // While the neighbours change, a random member is introduced at once, and not only after
+                // `INTRODUCE_INTERVAL`.
                 ChordOutput::NeighboursChanged => self.next_introduction = ctx.now,
             }
         }

@@ -34,6 +34,9 @@ impl LedPartition for JointParticipant<'_> {
         self.replica.undecided_commands()
     }
 
+    /// Whether an older request should get the key first, which affects only fairness. An older transaction's
+    /// reservation delays only a write. A request that waits for a key lock goes first if the two modes
+    /// exclude each other.
     fn is_promised(&self, key: &Key, mode: LockMode) -> bool {
         let pending = &self.replica.pending;
         let write =

@@ -68,8 +68,8 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
 /// The reason to reject a call of a transaction that lists plain keys, if there is one.
 fn check_listings(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     let ranges = &request.log.trailer.ranges;
-    // The transaction takes effect before its conclusion, and nothing keeps the collection's keys as they are
-    // until then.
+    // A transaction that lists plain keys takes effect when its ranges are checked, which is before its
+    // conclusion. A collection's keys cannot be locked for the time in between, so it must not use any.
     let has_items = |part: &CollectionPart| {
         part.edit.is_some() || !part.reads.is_empty() || part.ranges().next().is_some()
     };

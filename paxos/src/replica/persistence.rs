@@ -2,7 +2,8 @@
 //!
 //! The caller periodically takes the difference between the replica and what it last wrote, as one
 //! [`LogUpdate`]. The disk therefore always holds a state that the replica really had, and a restart looks to
-//! the other members like a pause with message loss.
+//! the other members like a pause with message loss. A replica's `written` is `None` on a memory-only node,
+//! and its `mirror` is set while it is joined to a shared log.
 //!
 //! Invariants:
 //! 1. A replica counts its own vote only up to the last entry that it has synced under its current ballot.
@@ -115,7 +116,7 @@ impl<C: Payload> Replica<C> {
         (update, SyncPoint { vote, chosen: self.chosen })
     }
 
-    /// Records that the disk has been handed the present state, and makes the replica durable if it was not.
+    /// Records that the present state was handed to the disk, and makes the replica durable if it was not.
     pub(super) fn mark_written(&mut self) -> &mut Written {
         self.log.mark_written();
         let written = self.written.get_or_insert_default();
@@ -191,6 +192,7 @@ impl<C: Payload> Replica<C> {
         self.accepted_up_to = update.accepted_up_to;
         self.chosen_by_all = update.chosen_by_all;
         self.mark_written().synced_chosen = update.chosen;
+        // The log must really have the entries that the update calls decided or accepted.
         self.chosen == update.chosen && (self.chosen..=self.log.last()).contains(&self.accepted_up_to)
     }
 }

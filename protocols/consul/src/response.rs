@@ -238,7 +238,8 @@ pub(crate) fn add_query_headers(
     add_leader_headers(response, age, consistency);
 }
 
-/// Adds the headers that say how current a response is.
+/// Adds the headers that say how current a response is. `age` is the time since its data was last known to be
+/// current. Above `STALE_AFTER`, which is longer than a failover, the ring is reported as having no leader.
 pub(crate) fn add_leader_headers(response: &mut Response<Body>, age: Duration, consistency: Consistency) {
     let age_ms = match consistency {
         Consistency::Default | Consistency::Consistent => 0,
@@ -258,6 +259,7 @@ pub(crate) fn add_catalog_headers(response: &mut Response<Body>, age: Duration, 
     };
     let headers = response.headers_mut();
     headers.insert("x-consul-effective-consistency", HeaderValue::from_static(consistency));
+    // The client accepts an answer from an agent's cache. The catalog is that cache, so it is always a hit.
     if params.is_cached {
         headers.insert("x-cache", HeaderValue::from_static("HIT"));
         headers.insert(AGE, if age > STALE_AFTER { age.min(AGE_MAX).as_secs() } else { 0 }.into());

@@ -168,6 +168,8 @@ impl Zone {
         answer
     }
 
+    /// Answers one question, without following an alias. It collects the name's records, and then keeps those
+    /// of the wanted type, and any CNAME, which answers every type.
     fn answer_one(
         &self,
         query: &Query,
@@ -252,7 +254,9 @@ impl Zone {
             }
         }
         if wants(RecordType::SRV) && !matches!(owner, Owner::Node(_)) {
-            // HAProxy, which uses only the form of RFC 2782, sends no traffic to a target of weight 0.
+            // The weight of an instance without its own is normally 0. It is 1 beside instances with weights,
+            // and in the form of RFC 2782, because HAProxy, which uses only that form, sends no traffic to a
+            // target of weight 0.
             let default_weight = (is_rfc_2782 || targets.has_weights()).into();
             self.add_srv(answer, query, name, &targets, default_weight);
         } else if targets.addresses.is_empty()
@@ -272,6 +276,8 @@ impl Zone {
         if !self.apex.iter().rev().all(|label| labels.pop() == Some(label)) {
             return None;
         }
+        // The zone is removed from the end, and now the optional `DATACENTER[.dc]`. In the match below,
+        // `None` means that the name is in the zone, but does not exist.
         if labels.ends_with(&[&self.datacenter, b"dc"]) {
             labels.pop();
         }
@@ -281,6 +287,7 @@ impl Zone {
             [] if !has_datacenter => Some(Owner::Apex),
             [b"ns"] if !has_datacenter => Some(Owner::NameServer),
             [b"dc"] if !has_datacenter => Some(Owner::EmptyNonTerminal),
+            // These are proper suffixes of the names that follow, such as `service` and `_tcp.service`.
             [] | [b"service" | b"node" | b"addr" | [b'_', ..]] | [[b'_', ..], b"service"] => {
                 Some(Owner::EmptyNonTerminal)
             }
@@ -289,6 +296,7 @@ impl Zone {
                 let tag = (tag != b"tcp" && tag != b"udp").then(|| tag.to_vec());
                 selector(service, tag).map(Owner::Rfc2782Service)
             }
+            // A name of the form of RFC 2782 has exactly two labels, and both start with an underscore.
             [.., [b'_', ..], b"service"] => None,
             [ref tag @ .., service, b"service"] => {
                 selector(service, (!tag.is_empty()).then(|| tag.join(&b'.'))).map(Owner::Service)

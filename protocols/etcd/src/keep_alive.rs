@@ -62,6 +62,8 @@ impl Etcd {
         let _ = status.add_header(&mut trailers).map(|()| responses.send_trailers(trailers));
     }
 
+    /// Answers the requests one at a time, through the event loop on this thread, until the client ends the
+    /// stream.
     async fn renew_on_loop(
         &self,
         core: &CoreHandle,
@@ -103,13 +105,16 @@ impl Etcd {
             // This fails only if the stream has ended.
             let _ = sender.send(reply);
         };
+        // The request has no parent in a trace, and no timeout of its own.
         core.submit(self.api.account(), query_request, None, None, Box::new(answer));
         let Ok(Ok(reply)) = reply.await else {
             return Err(to_status(CollectionError::Closed(HandleError::NotAnswered)));
         };
         let (revision, ttl) = renewal_result(reply).map_err(to_status)?;
+        // The answer shows that the collection has a leader, which a client may require.
         self.leadership.heard(revision);
         let header = self.header(revision).await?;
+        // As in etcd, a TTL of 0 says that the lease does not exist.
         Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }
 }

@@ -37,6 +37,8 @@ impl Etcd {
 
     /// Adds a lease to a queue, or a new lease if `lease` is 0.
     pub(super) async fn enqueue(&self, name: &[u8], lease: i64, value: &Value) -> Result<QueueEntry, Status> {
+        // The call may wait without a deadline, so it takes memory for that, and keeps it until it is
+        // answered.
         self.api.account().reserve_waiter(name.len()).map_err(over_budget)?.hand_over();
         let lease = match lease {
             0 => self.collections().grant(&self.collection, None, TTL).await.map_err(to_status)?.0,
@@ -59,6 +61,7 @@ impl Etcd {
                 },
             }
         };
+        // The guard must not delete an owner's entry, and a lost entry is gone already.
         waiting.is_finished = true;
         result
     }

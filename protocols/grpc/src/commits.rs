@@ -123,9 +123,10 @@ impl GrpcApi {
             let fix = "send the point of Transactions.Point unchanged";
             return Err(invalid("the point is malformed", "no node has returned these bytes", fix));
         }
+        // `false` says that this is no declared repetition.
         let mut log = decode_log(account, &r.log, false)?;
-        // The conclusion of a commit with a point compares every version, so the core need not know about
-        // checks.
+        // A *check* is an operation that only requires a key's version. It moves into the log as a read. The
+        // conclusion of a commit with a point compares every version, so the core need not know about checks.
         self.take_checks(&mut r.operations, &mut log)?;
         let (mut steps, mut operations) = (Vec::new(), Vec::new());
         for op in r.operations {
@@ -164,6 +165,8 @@ impl GrpcApi {
             return Err(invalid("the commit is malformed", cause, "use only one of these two forms"));
         }
         let name = collection_key(&r.collection)?;
+        // `true` says that the call is a commit. The guards are those of the ranges that earlier calls have
+        // read.
         let (mut call, order) = self.take_items(&mut r.operations, true)?;
         let ranges = call.take_guards();
         let (mut request, mut finisher) = self.prepare_commit(self.account(), r)?;
@@ -221,14 +224,19 @@ impl CommitFinisher {
         })
     }
 
+    /// Builds the response for an outcome that holds for all sendings: committed, or denied with an error.
     fn respond(self, done: TxResponse) -> CommitResponse {
         let edit = done.edit_result().filter(|_| self.has_edit).map(|edited| {
+            // This stands in for an edit whose result has no transaction. `done.edited` is set only if the
+            // edit was committed.
             let without_results = TxnResult { succeeded: done.edited.is_some(), results: Vec::new() };
             edited_to_wire(edited.txn.as_ref().unwrap_or(&without_results), edited.revision, self.value_form)
         });
         let is_conflict = done.outcome.is_conflict();
         let next_point = done.next_point.filter(|_| self.wants_point);
         let next_point = next_point.map(|point| point_to_wire(&point, done.point_lifetime));
+        // `failed` is the position of the first refusal that fails the transaction. Without one, a failed
+        // transaction has failed in an earlier call.
         let (mut batch, mut failed) = (BatchResults::new(self.operations.len()), None);
         for ((finish, is_required), reply) in self.operations.into_iter().zip(done.results) {
             if is_required && failed.is_none() && matches!(reply, Reply::Refused { .. }) {

@@ -62,6 +62,7 @@ pub(super) fn malformed(e: WireError) -> ApiError {
 
 impl GrpcApi {
     fn decode_value(&self, value: Option<v1::Value>) -> Result<Value, ApiError> {
+        // Only a string or bytes has a size that is known before the conversion.
         let flat_bytes = match value.as_ref().and_then(|value| value.kind.as_ref()) {
             Some(Kind::StringValue(text)) => text.len(),
             Some(Kind::BytesValue(bytes) | Kind::EncodedValue(bytes)) => bytes.len(),
@@ -108,6 +109,8 @@ impl GrpcApi {
             None => CoreRequest::Get { key: key.clone() },
             Some(stale) => CoreRequest::ReadStale {
                 target: Box::new(StaleTarget::Key(key.clone())),
+                // The client has asked for a stale read, so the node does not first wait for a linearizable
+                // one.
                 staleness: Staleness { age_max: stale.age_max(), prefers_current: false },
             },
         };
@@ -148,6 +151,8 @@ impl GrpcApi {
         r: v1::DeleteRequest,
     ) -> Result<Prepared<v1::DeleteResponse>, ApiError> {
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
+        // If the delete names a version, a missing key is a conflict. Otherwise it is a success with
+        // `existed: false`.
         let finish: fn(&str, Reply) -> Result<v1::DeleteResponse, ApiError> = match condition {
             Condition::Version(_) => |key, reply| {
                 Ok(v1::DeleteResponse { existed: true, version: finish_put(key, reply)?.version })
@@ -241,6 +246,8 @@ impl GrpcApi {
         self.change(&r.key, Change::SetTtl { ttl_ms, condition }, finish_existing(condition))
     }
 
+    /// Runs a write that leaves its key's TTL running. All kinds of writes have the same response here, so
+    /// the write's own finisher serves only to build an error.
     async fn write_keeping_ttl(
         &self,
         r: Request<v1::KeepTtlRequest>,
@@ -308,7 +315,8 @@ impl GrpcApi {
     }
 }
 
-/// Converts the core's reply to the result of one operation of a batch or transaction.
+/// Converts the core's reply to the result of one operation of a batch or transaction. Gets and puts have
+/// variants of their own, which need no allocation.
 pub(super) enum Finisher {
     Get(Finish<v1::GetResponse>),
     Put(Finish<v1::PutResponse>),

@@ -1,4 +1,6 @@
-//! Registers the API with the client port.
+//! Registers Scalaris' JSON-RPC API with the client port. `call` serves a request on the *slow path*, through
+//! the general HTTP server. `serve_http1` is the fast path, and hands the connection back (`Some`) at the
+//! first request that needs the slow one.
 
 use crate::call::Page;
 use crate::http1_fast_path::JsonRpcConnection;
@@ -23,6 +25,7 @@ struct ScalarisProtocol(Arc<Server>);
 
 /// Scalaris' JSON-RPC API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    // Each request replaces this caller with its own.
     let api = setup.api.on_behalf_of(Caller::UNAUTHENTICATED);
     Ok(Box::new(ScalarisProtocol(Arc::new(Server::new(&api)))))
 }

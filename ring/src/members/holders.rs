@@ -5,10 +5,12 @@
 //!    `replace_after`. That period starts again whenever the member gets further in reading its data
 //!    directory. It ends for good when a durable member is leaving, or when no partition has the absent one
 //!    as a member.
-//! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then,
-//!    absent members keep their places for good, because only a durable node may replace a durable one.
+//! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. In such a ring,
+//!    absent members keep their places without a time limit, because only a durable node may replace a
+//!    durable one.
 //! 3. Gateways hold no replicas.
-//! 4. An impaired member that asks for it loses its place, if R unimpaired durable members stay.
+//! 4. A member that has been impaired for long asks to be replaced. It then loses its place, if R unimpaired
+//!    durable members stay.
 
 use super::{Member, MemberInfo, MemberState, Members};
 use crate::ident::{NodeId, NodeKind};
@@ -18,8 +20,8 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 impl Members {
-    /// The nodes eligible for placement, if they may have changed since the last call. Leaving nodes are
-    /// excluded unless all nodes are leaving.
+    /// The hash ring of the nodes that should hold replicas, or `None` if they cannot have changed since the
+    /// last call. `replicas` is R. Leaving nodes are excluded unless all nodes are leaving.
     pub fn poll_hash_ring(
         &mut self,
         now: Time,
@@ -48,6 +50,7 @@ impl Members {
             holders
                 .extend(self.absent().filter(|m| m.is_in_grace_period(now, replace_after)).map(|m| &m.info));
         }
+        // No node stays, so the leaving ones keep the replicas.
         if holders.is_empty() {
             holders = durable.into_iter().chain(memory.into_iter().filter(|m| !is_staying(m))).collect();
         }
@@ -78,7 +81,8 @@ impl Members {
         }
     }
 
-    /// Says which absent members are replaced.
+    /// Records which absent members are replaced. If that changes, the failure detector rebuilds its schedule
+    /// of probes.
     pub fn set_replaced(&mut self, is_replaced: impl Fn(NodeId) -> bool) {
         for m in self.table.others.values_mut() {
             let holds_nothing = m.is_absent() && is_replaced(m.info.node.id);

@@ -44,6 +44,9 @@ impl Placement {
         nodes.sort_unstable();
         let (copies, founding) = (layout.copies, Copies::founding(partitions.space()));
         let mut table = Vec::new();
+        // The table stays empty if every node holds every partition, also with the founding number of copies.
+        // It also stays empty if no profile is known and the ring still has that number, which is the only
+        // one that `compute_placement` knows (invariant 2).
         if nodes.len() > copies.min(founding).count() && (!profiles.is_empty() || copies != founding) {
             let memory_bytes_max = profiles.values().map(|p| p.memory_bytes_max).max().unwrap_or(1);
             let ids: Vec<(NodeId, Position)> = nodes.iter().map(|(n, at)| (n.id, *at)).collect();
@@ -125,8 +128,11 @@ impl Placement {
         }
         let mut places: Vec<Option<NodeRef>> = vec![None; computed.len()];
         for (slot, id) in wanted.iter().enumerate().take(places.len()) {
+            // A slot stays free if its node is no holder, or is named twice.
             places[slot] = self.holder(*id).filter(|node| !places.contains(&Some(*node)));
         }
+        // Each free slot gets the computed member that shares the fewest failure domains with those chosen so
+        // far.
         while let Some(slot) = places.iter().position(Option::is_none) {
             let unused = computed.iter().filter(|node| !places.contains(&Some(**node)));
             let best = unused.min_by_key(|node| self.overlap(places.iter().flatten().chain([*node])));

@@ -1,8 +1,13 @@
 //! Authorization: permissions are checked at the edge, before a request reaches the core.
 //!
 //! The methods named `authorize` return an error and write a refusal to the audit log. Those named `may` only
-//! answer. A user's permissions are *entries*: its own, and one for each of its roles. A permission is
-//! *listed* if an entry names it, and *granted* if it also passes the special rules for the registry.
+//! answer. A user's permissions are *entries*: its own, and one for each of its roles. `User::entry` returns
+//! them all, or `None` once the credential is revoked. A permission is *listed* if an entry names it, and
+//! *granted* if it also passes the special rules for the registry.
+//!
+//! `Read` and `Write` are permissions for plain keys, and with an empty prefix for all of them. `ReadIn` and
+//! `WriteIn` are for keys *inside* a collection. There, `Scope::All` needs a permission for all its keys, and
+//! `Scope::Any`, for an action that names no key, needs one for any part.
 //!
 //! Invariants:
 //! 1. A caller without access to a key learns nothing about it: the error depends only on the request.
@@ -225,6 +230,7 @@ impl Caller {
     /// What the caller may do with services now.
     pub fn service_permissions(&self) -> ServicePermissions {
         let services = Key::new(COLLECTION.as_bytes());
+        // A permission for the whole collection is expressed as the empty prefix.
         let whole = |permission| Vec::from_iter(self.may(permission).then(String::new));
         let mut read = whole(Permission::ReadIn(&services, Scope::All));
         let mut write = whole(Permission::WriteIn(&services, Scope::All));
@@ -274,6 +280,8 @@ impl Caller {
         let Principal::User { user, .. } = &self.principal else { return vec![prefix.to_owned()] };
         let entry = user.entry();
         let granted = entry.as_deref().into_iter().flat_map(EffectivePermissions::readable);
+        // Of two prefixes of which one starts with the other, the longer one selects the keys of both. It is
+        // also the greater one, which `max` returns.
         let within =
             granted.filter(|granted| granted.starts_with(prefix) || prefix.starts_with(granted.as_str()));
         let mut prefixes: Vec<String> =
@@ -376,6 +384,8 @@ impl Caller {
         let permission = match request {
             Request::Get { key } | Request::Inspect { key } => Permission::Read(key.as_bytes()),
             Request::Change { key, .. } => Permission::Write(key.as_bytes()),
+            // For a transaction or an edit, the first check returns the leases that it uses. Without any,
+            // that check is complete.
             Request::Transact(txn) => match (self.authorize_transaction(txn)?.is_empty(), txn.collection()) {
                 (false, Some(part)) => Permission::WriteIn(&part.name, Scope::All),
                 (true, _) | (false, None) => return Ok(()),
@@ -614,6 +624,7 @@ impl Caller {
         };
         self.authorize(keys)?;
         let permission = Permission::Administer(what);
+        // Later steps use `may`, because `authorize_in_request` logs each administrative request.
         if !is_first && self.may(permission) { Ok(()) } else { self.authorize_in_request(permission) }
     }
 }

@@ -52,7 +52,7 @@ impl Summary {
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
     }
 
-    /// The number of the header's records whose keys have a prefix.
+    /// The number of the ring's own records in the header, such as its users, whose keys have a prefix.
     pub fn ring_records(&self, prefix: &[u8]) -> usize {
         let all = self.header.iter().flat_map(|header| ring_records::decode(header.ring_records.clone()));
         all.flatten().filter(|record| record.key.starts_with(prefix)).count()
@@ -103,6 +103,8 @@ pub fn verify_collection(reader: Reader<'_>, collection: &str) -> Result<Summary
     summarize(reader, Some(&Key::new(collection.as_bytes())))
 }
 
+/// Validates the ring's records in the header, every block, and the counts in the trailer. With `only`, the
+/// summary has just that collection's entries, while `all` counts every entry for the trailer.
 fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, FileError> {
     let header = reader.header().cloned();
     header
@@ -110,6 +112,7 @@ fn summarize(mut reader: Reader<'_>, only: Option<&Key>) -> Result<Summary, File
         .flat_map(|h| ring_records::decode(h.ring_records.clone()))
         .try_for_each(|record| record.map(drop))?;
     let version_max = header.as_ref().map_or(0, |h| h.version_max);
+    // Only a delta needs this number, and a delta is always a chain link.
     let partitions = header.as_ref().and_then(|h| h.link.as_ref()).map_or(0, |link| link.partitions);
     let mut changes = header.as_ref().is_some_and(Header::is_delta).then(ChangeCounts::default);
     let mut summary = Summary { header, format: reader.format(), version_max, ..Summary::default() };

@@ -1,7 +1,8 @@
 //! Server configuration. One table defines the flags, environment variables and file keys.
 //!
 //! Invariants:
-//! 1. Precedence is flag, environment, file, default. Every value records its origin.
+//! 1. Precedence is flag, environment, file, the container image's default, built-in default. Every value
+//!    records its origin.
 //! 2. An unknown flag, a misspelt variable or an unknown file key is an error with a suggestion.
 
 mod auto;
@@ -642,7 +643,9 @@ pub(crate) type FileValues = BTreeMap<&'static str, (String, Origin)>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layers {
     values: BTreeMap<&'static str, (String, Origin)>,
-    /// For each setting that has no value although it is mentioned, the flag, variable or line that is empty.
+    /// The settings that are mentioned but have no value, each with the flag, variable or line that is empty.
+    /// `safeguard` refuses some of them, because an unset variable in a script must not turn off a
+    /// protection.
     emptied: BTreeMap<&'static str, String>,
     /// Warnings about suspicious but valid settings.
     warnings: Vec<String>,
@@ -659,6 +662,7 @@ impl Layers {
         path: Option<&Path>,
     ) -> Result<Layers, Diagnostic> {
         let mut warnings = check_variables(env)?;
+        // `ignored` is a warning that only a file in Scalaris' format can yield.
         let (file, ignored) = path.map(file::read).transpose()?.unwrap_or_default();
         warnings.extend(ignored);
         let (mut values, mut emptied) = (BTreeMap::new(), BTreeMap::new());
@@ -677,6 +681,7 @@ impl Layers {
                 .or_else(from_file)
                 .or_else(|| image_default(s.name, mentioned_by.is_some(), env))
                 .unwrap_or_else(|| (s.default.to_owned(), Origin::Default));
+            // A list that has only commas is empty too.
             if let Some(by) = mentioned_by.filter(|_| value.0.split(',').all(|part| trimmed(part).is_empty()))
             {
                 emptied.insert(s.name, by);

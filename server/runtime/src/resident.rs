@@ -3,7 +3,8 @@
 //! When memory that nothing counts has grown, a *pass* of the [`Defragmenter`] returns it to the system. What
 //! remains above a tolerance is the *excess*, which makes the budget admit fewer large calls at once. If the
 //! process exceeds its limit all the same, the core delays the writes that add data, which is a *pause*. Each
-//! reading also applies the machine's [supply](crate::supply).
+//! reading also applies the machine's [supply](crate::supply): if other processes leave too little memory,
+//! some of the memory for data is *withheld*.
 //!
 //! Invariants:
 //! 1. The resident size never reduces the memory for data, and costs no history. A pause of growth ends
@@ -51,7 +52,8 @@ const EXCESS_KEPT_FOR: Duration = Duration::from_secs(1);
 /// How often a node near its limit shrinks its queues. Under steady load they grow again, which copies them.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One measurement, beside what is counted.
+/// One measurement of the resident size. `counted_bytes` is what the core and the budget account for, and
+/// `live_bytes` is the live data within that.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     limit_bytes: usize,
@@ -117,8 +119,9 @@ struct Pauses {
 }
 
 impl Pauses {
-    /// Returns whether growth is paused. A pause awaits the end of a pass, because that is when most pages
-    /// become free.
+    /// Returns whether growth is paused. A pause begins when the process is over its ceiling. It ends after
+    /// `pause_max`, or once the process is back below and no pass runs (`has_pass`), because most pages
+    /// become free at the end of a pass.
     fn update(&mut self, now: Time, reading: Reading, has_pass: bool, pause_max: Duration) -> bool {
         let next_ceiling_bytes = reading.resident_bytes + reading.step_bytes();
         if now.since(self.ceiling_set_at) >= CEILING_KEPT_FOR {
@@ -183,6 +186,7 @@ impl ResidentWatch {
         if now >= self.next_reading_at {
             self.read(now, core, budget);
         }
+        // `step` does a bounded piece of the pass, and returns true when the pass is complete.
         if let Some((_, began)) = self.pass.take_if(|(pass, _)| pass.step(core)) {
             self.end_pass(now, now.since(began), core, budget);
         }
@@ -215,6 +219,7 @@ impl ResidentWatch {
 
         let (mut room_bytes, mut is_worth_a_pass) =
             (reading.room_bytes(), reading.is_worth_a_pass(self.residue_bytes));
+        // Only a limit that is given as a percentage gives way to other processes.
         if budget.limits().is_memory_shared
             && let Some(supply) = self.supply.read()
         {

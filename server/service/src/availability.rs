@@ -25,7 +25,7 @@ pub(crate) fn impairment(impairment: Option<Impairment>) -> v1::Impairment {
     }
 }
 
-/// Whether a member can take over data.
+/// Whether a member can take over data: it is live, is not leaving, and is not of the kind `gateway`.
 pub(crate) fn can_take_data(m: &MemberView) -> bool {
     m.condition.stays() && m.info.node.id.kind() != NodeKind::Gateway
 }
@@ -190,6 +190,7 @@ pub(crate) fn hopeless_handover(own: &NodeStatus, others: &[&MemberView]) -> Opt
     if others.len() < usize::from(own.replication_factor) {
         return None;
     }
+    // If a member's profile has not arrived, its free memory is unknown, and the handover is tried.
     let free = |m: &&MemberView| Some(m.info.profile.as_ref()?.memory_bytes_max.saturating_sub(m.info.bytes));
     let free_bytes = others.iter().map(free).try_fold(0, |sum: u64, free| Some(sum.saturating_add(free?)))?;
     (free_bytes < own.bytes).then(|| {

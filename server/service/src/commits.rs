@@ -34,6 +34,8 @@ impl Api {
         let pending = self.handle.submit_in(None, Request::Transact(Box::new(txn))).await.map_err(closed)?;
         let reply = pending.answer().await.map_err(closed)?;
         let cause = if let Reply::Transacted(done) = &reply {
+            // Every sending is told "committed", but only the one that has recorded the id gets a
+            // `next_point`.
             if matches!(done.outcome, TxOutcome::Committed(_)) && done.next_point.is_some() {
                 return Ok(());
             }
@@ -85,6 +87,8 @@ impl Api {
         Ok(reply)
     }
 
+    /// Authorizes a commit and submits it. `leases` are those whose keys the caller must also be allowed to
+    /// write, and `admit` checks that an edit of the registry fits into it.
     async fn submit_commit(
         &self,
         parent: Option<TraceParent>,
@@ -101,9 +105,12 @@ impl Api {
             if !leases.is_empty() {
                 let checked = self.collections().check_leases(&part.name, &leases, None, Key::clone).await;
                 checked.map_err(|error| collection_error(&part.name, error))?;
-                // The handle cannot judge a lease by the request alone.
+                // The handle would demand permission for the whole collection, because a request does not
+                // show a lease's keys. All is checked by now, so the node submits it as itself.
                 handle = handle.on_behalf_of(Caller::default());
             }
+            // The audit log needs the revision before the edit, so a read is added, and its result is removed
+            // again below.
             reads_revision =
                 self.account().is_audited() && part.edit.as_mut().is_some_and(audit::add_revision_read);
         }

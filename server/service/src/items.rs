@@ -87,7 +87,8 @@ pub struct ItemPlan {
     pub replies: Result<ItemReplies, ItemFailure>,
 }
 
-/// The keys whose stored state the steps depend on.
+/// The keys whose stored state the steps depend on. A *blind* step, which is a put without a condition, does
+/// not depend on it.
 fn keys_to_read<'a>(log: &ItemLog, steps: impl Iterator<Item = &'a ItemStep>) -> Vec<&'a Key> {
     let (mut seen, mut keys) = (BTreeSet::new(), Vec::new());
     for step in steps {
@@ -251,6 +252,8 @@ impl Api {
         }
         let mut reader = RangeReader { api: self, name, revision, counted_keys: Vec::new() };
         let mut views = Vec::with_capacity(ranges.len());
+        // The client keeps the entries of earlier calls, so the returned log has only this call's ranges and
+        // keys. Those include the written keys that a count had to read (`counted_keys`).
         evaluator.log.ranges.clear();
         for range in ranges {
             views.push(reader.read(range, &mut evaluator.log).await?);
@@ -273,11 +276,14 @@ impl Api {
         if conflicts == 0 {
             return Ok(());
         }
+        // A reservation belongs to a point, so a commit without a point reserves nothing.
         let Some(point) = commit.once.as_mut().and_then(|once| once.point.as_mut()) else { return Ok(()) };
         let reserved_keys = keys_first_read_by_commit(log, steps);
         if reserved_keys.is_empty() {
             return Ok(());
         }
+        // The place in the queues is the transaction's age, from an earlier reservation in the collection or
+        // of plain keys. `true` below says that `name` is a collection.
         let place = point.started_us.or(plain_place);
         let request =
             PointRequest { conflicts, reserved_keys, place, ..PointRequest::new(name.clone(), true) };
@@ -384,6 +390,7 @@ impl Api {
             // An edit cannot both add to a key and attach it to a lease, so the first sum is computed here.
             let record = plan::record_of(result);
             let (version, value_bytes_max) = (record.version, self.info().settings.core.value_bytes_max);
+            // The safe variant of an addition refuses a sum that is not finite.
             let sum = match change.clone().into_safe_update().apply(&record, value_bytes_max) {
                 ChangeOutcome::Write(sum) => sum,
                 ChangeOutcome::Unchanged => {

@@ -90,6 +90,8 @@ impl MemberReports {
         if nodes.iter().all(|node| node.ids.is_empty()) { Vec::new() } else { nodes }
     }
 
+    /// Stores a member's answer to a poll, and counts for how many polls it has differed from this node. The
+    /// count for the digest starts again when this node's own digest changes.
     pub(crate) fn record(&self, info: &ServerInfo, address: &str, report: MemberReport) {
         let own_digest = info.access.local_logins().digest;
         // Nodes whose users file has no token for them always refuse each other, so a refusal then shows
@@ -119,6 +121,8 @@ impl MemberReports {
         self.0.lock().retain(|address, _| is_kept(address));
     }
 
+    /// The findings about unusable files, differing logins and secrets, and expiring certificates. A member
+    /// is *open* if it requires no login.
     pub(crate) fn findings(&self, info: &ServerInfo) -> Vec<Finding> {
         let (all, own) = (self.0.lock(), info.access.local_logins());
         let is_open =
@@ -182,6 +186,7 @@ fn secrets_finding(all: &BTreeMap<String, Seen>, own_ids: &[String]) -> Option<F
     )))
 }
 
+/// At most one finding for the nodes' certificates, and one for the CA's. Each has the earliest expiry.
 fn certificate_findings(
     all: &[(String, v1::CertificateExpiry)],
     now_s: i64,

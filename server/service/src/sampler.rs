@@ -45,6 +45,7 @@ pub async fn sample_periodically(api: Api, shutdown: CancellationToken) {
             let until = Instant::now() + SAMPLE_INTERVAL;
             let Ok(Reply::Status(s)) = api.handle().request(Request::Status).await else { return };
             last = record_local_sample(info, last, &s, meter.measure(info));
+            // No call starts so late that it would delay the next sample of this node.
             poller.poll_members(info, &api, until - CALL_DEADLINE).await;
             pause = until.saturating_duration_since(Instant::now());
         }
@@ -114,6 +115,7 @@ impl SamplePoller {
             let after = info.history.last_timestamp_ms(&node.id);
             let round_trip = Duration::from_micros(m.round_trip_microseconds());
             match fetch_history(&mut self.clients, info, &m.client_address, after, round_trip).await {
+                // Another node may have taken the member's address, and its answer counts as a failure.
                 Ok(answer) if answer.node.as_ref() == Some(node) => {
                     let report = MemberReport {
                         logins: answer.logins,
@@ -138,6 +140,8 @@ impl SamplePoller {
                     info.recent.add(node, activity);
                     info.history.add(node, with_local_times(answer.samples));
                 }
+                // The next poll connects anew. Only a refusal of this node's credentials is recorded for the
+                // findings.
                 failed => {
                     self.clients.remove(&m.client_address);
                     let code = failed
@@ -164,6 +168,8 @@ pub fn is_alive(m: &Member) -> bool {
     matches!(m.state(), State::Alive | State::Leaving)
 }
 
+/// Asks a member for its samples after the time `after`, in milliseconds of its own clock. It connects first
+/// if `clients` has no client for the address.
 async fn fetch_history(
     clients: &mut BTreeMap<String, client::Client>,
     info: &ServerInfo,
@@ -180,6 +186,8 @@ async fn fetch_history(
             .connect_timeout(deadline)
             .route_to_leader(false);
         let access = std::sync::Arc::clone(&info.access);
+        // Nodes that require a login call each other with a token. The client asks for it anew, because it
+        // can change.
         let builder = match access.nodes_token() {
             Some(_) => builder.default_token(move || access.nodes_token().unwrap_or_default()),
             None => builder,

@@ -1,4 +1,6 @@
-//! The flags of Consul's keys, which are records beside the keys (`docs/design/consul-layout.md`).
+//! Imports the flags of Consul's keys. A key has up to two *side records* that matter here, which are further
+//! keys of its collection (`docs/design/consul-layout.md`). The *meta* record has its flags, and is absent if
+//! it has only defaults. The *lock* record exists while a session holds the key.
 //!
 //! Invariant: importing a key has the effect of Consul's PUT. It replaces value and flags in one revision,
 //! and leaves the key locked if a session holds it.
@@ -45,7 +47,8 @@ impl SideRecords {
         text.and_then(|text| serde_json::from_str::<MetaRecord>(text).ok()).unwrap_or_default().flags
     }
 
-    /// The lease that the key must keep, if a session holds it. It may be 0, for none.
+    /// The lease that the key must keep, or `None` if no session holds the key. The meta record has the same
+    /// lease as the key. That is 0, for no lease, unless the session's end deletes the key.
     pub(super) fn held_lease(&self) -> Option<i64> {
         self.lock.as_ref().and(self.meta.as_ref()).map(|meta| meta.lease)
     }
@@ -59,6 +62,8 @@ impl SideRecords {
             created: 0,
             changed: 0,
         };
+        // `lock_index` counts the holders since the last plain write, which this is. `expected` is the
+        // revision that the record must still have, or 0 if it must still be absent.
         let meta = MetaRecord { flags, lock_index: 0, locked: self.lock.is_some() };
         let (is_delete, expected) =
             (meta == MetaRecord::default(), self.meta.as_ref().map_or(0, |meta| meta.changed));

@@ -40,6 +40,8 @@ pub(super) async fn ask(address: SocketAddr, config: &Config, name: &Name) -> Re
             }
             Ok(ips)
         }
+        // The first query has failed or found nothing, so the other gets its full time. The name counts as
+        // absent only if both have found nothing.
         none => match other.await? {
             ips if ips.is_empty() => none,
             ips => Ok(ips),

@@ -32,6 +32,7 @@ impl Reader {
         } else {
             // Internal keys, which begin with this byte, are not measured.
             span.end_before(&Key::new(&[RESERVED]));
+            // Only a read of the current state heeds locks. One with `Intent::Keep` does not change its key.
             let locks = (self.scan.at == At::Current).then(|| replica.records.locks_in(&span));
             let written = locks.into_iter().flatten().filter(|(_, lock)| lock.intent != Intent::Keep);
             let meter = replica.records.meter(&span.from, span.end().as_ref());
@@ -40,7 +41,8 @@ impl Reader {
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
     }
 
-    /// Returns whether it has passed all keys of the meter, and all that are `locked`.
+    /// Merges the meter's keys with the `locked` ones, which are sorted too. Returns whether it has passed
+    /// them all. Otherwise the scan is moved to the next key.
     fn measure_with<'a>(
         &mut self,
         mut meter: impl Meter<'a>,
@@ -51,6 +53,7 @@ impl Reader {
         loop {
             let (stored, next_locked) = (meter.next_key(), locked.peek().copied());
             let Some(key) = stored.into_iter().chain(next_locked).min() else { return true };
+            // Each call passes at least one key, so that the scan advances.
             if has_moved && (*work_left == 0 || self.is_full()) {
                 self.scan.advance_to(key);
                 return false;

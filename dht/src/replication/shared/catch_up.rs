@@ -202,6 +202,7 @@ impl Replicas {
         };
         let mut unusable: BTreeSet<PartitionId> = shared.table.joined().filter(is_unusable).collect();
         let state = self.sharing.log(id);
+        // This member has caught up with the shared log's leader, so it no longer needs the offered snapshot.
         if shared.log.is_current() {
             state.awaited.clear();
         }
@@ -284,6 +285,7 @@ impl Replicas {
         let awaited: BTreeSet<PartitionId> = behind.map(|(partition, _)| partition).collect();
         let is_complete = awaited.is_empty();
         let state = self.sharing.log(id);
+        // If nothing was awaited before, the wait begins now, and the partitions are asked for at once.
         if core::mem::replace(&mut state.awaited, awaited).is_empty() {
             (state.next_catch_up, state.awaited_since) = (ctx.now, ctx.now);
             self.sharing.tend_at(ctx.now);
@@ -302,6 +304,8 @@ impl Replicas {
             self.write_shared_checkpoints(journal);
         }
         self.process_outputs(ctx, id);
+        // The partitions follow the new table. `false` keeps them from beginning to lead, which they may do
+        // only when the shared log's term begins, or when it adopts them.
         self.update_mirrors(ctx, id, false);
     }
 

@@ -1,7 +1,9 @@
 //! Answers a commit that its client has sent before, or that a proxy may have sent more than once.
 //!
 //! `request.log` is the transaction log as the client has sent it, and `self.log` also has what this call's
-//! steps have added. `self.results`, the steps' results, is `Some` once they are executed.
+//! steps have added. `self.results`, the steps' results, is `Some` once they are executed. *New keys* are
+//! those that a step names and that are not in `request.log`. Each sending reads them anew, and may find
+//! other values.
 //!
 //! The client may declare a sending as a repetition. One written key's partition, the decision partition,
 //! records the commit's id, and forgets it after a minute or two.
@@ -192,6 +194,7 @@ impl Coordinator {
         if self.call.request.has_new_keys() {
             self.results = None;
         }
+        // Only the sending that commits knows the new versions of the written keys, so that list is empty.
         self.end(TxOutcome::Committed(Vec::new()));
     }
 }

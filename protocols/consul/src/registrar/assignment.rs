@@ -22,6 +22,7 @@ pub(crate) enum Duty {
 }
 
 struct Candidate<'a> {
+    /// The runner's name in the registry, which is a socket address. `ip` is taken from it.
     name: &'a str,
     ip: Option<IpAddr>,
     hash: u64,
@@ -68,7 +69,8 @@ impl<'a> Assignment<'a> {
         was_local && self.candidates.iter().all(|c| c.ip != local_to)
     }
 
-    /// This runner's duty for a check. `local_to` is the machine whose loopback address the check calls.
+    /// This runner's duty for a check, or `None` if it is not among the first two, or is not in the registry.
+    /// `local_to` is the machine whose loopback address the check calls, if it calls one.
     ///
     /// A runner on that machine comes first. Among equals, the runner that last got no response comes last,
     /// and the one that last reached the target comes first. The score decides the rest.

@@ -69,9 +69,11 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
         let listed = reader.list(&range).await.map_err(|e| api_error_json(&e))?;
         revision.get_or_insert(listed.revision);
         for item in &listed.items {
+            // This key is in a folder that has just been added.
             if item.key < span.from {
                 continue;
             }
+            // A page is limited in its entries, and in the bytes of their names.
             if room == 0 || !budget.admit(&item.key) {
                 next = Some(hex(&item.key));
                 break 'rounds;
@@ -79,10 +81,12 @@ pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
             room -= 1;
             if let Some(folder) = folder_of(item.key.as_bytes(), prefix).filter(|_| body["folders"] == true) {
                 entries.push(json!({ "key": folder, "folder": true }));
+                // If the folder has no end, no key follows it.
                 let RangeEnd::Before(end) = KeyRange::prefix(folder.as_bytes()).until else { break 'rounds };
                 span.from = end;
                 continue;
             }
+            // Each lease costs a read, so the keys of further leases get `null` as their TTL.
             if !times.contains_key(&item.lease) && times.len() <= LEASES_MAX {
                 times.insert(item.lease, remaining_ms(reader, item.lease).await?);
             }
@@ -118,6 +122,7 @@ pub(super) async fn previews(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let mut previews = Previews::default();
     for key in requested(body)? {
         let item = reader.get(key_of(key)?).await.map_err(|e| api_error_json(&e))?;
+        // `push` returns false once the values that were read have reached a limit in bytes.
         if !previews.push(item.as_ref().and_then(|item| item.value.as_ref())) {
             break;
         }
@@ -125,8 +130,8 @@ pub(super) async fn previews(reader: &mut Reader<'_>, body: &Json) -> Answer {
     Ok(previews.json())
 }
 
-/// Long-polls for changes after a revision, and returns none on timeout. `lost` tells the page to reload the
-/// keys, because the changes are compacted or too many.
+/// Long-polls for changes after a revision, without previous values, and returns none on timeout. `lost`
+/// tells the browser to reload the keys, because the changes are compacted or too many.
 pub(super) async fn changes(api: &Api, name: &Key, body: &Json) -> Answer {
     let failed = |e| api_error_json(&collection_error(name, e));
     let after = field(body, "after");

@@ -1,6 +1,7 @@
 //! Proves that a chain can be restored: a restore would choose its last link, and all its links are intact.
 //!
-//! Both checks only read. They return `Ok(Some(_))` for a fault that a new chain fixes, and `Err(_)` if they
+//! `find_gap` looks for missing files, and `find_damage` reads the files again. Both only read. They return
+//! `Ok(None)` if they find no fault, `Ok(Some(_))` for a fault that a new chain fixes, and `Err(_)` if they
 //! could not tell.
 
 use super::{ChainJob, ChainLinkId, Tip, is_transient};
@@ -36,6 +37,7 @@ impl ChainJob<'_> {
         Ok(self.list_for_gap(id, now_s)?.filter(|again| again.cause == first.cause))
     }
 
+    /// One listing for `find_gap`. `chosen` is the ring's newest restore point, which a restore would take.
     fn list_for_gap(&self, id: ChainLinkId, now_s: u64) -> Result<Option<Diagnostic>, Diagnostic> {
         let (storage, own) = (self.transfer.storage, id.file());
         let (points, _) = Points::for_restore(storage, Some(self.ring), None)?;
@@ -51,6 +53,7 @@ impl ChainJob<'_> {
             return Ok(Some(self.broken(format!("a restore would not find {own}"))));
         }
         let mut links = [&own, &chosen.name].into_iter().filter_map(|name| points.links(name)).flatten();
+        // A link without a size is one that the chain needs, but the destination lacks.
         if let Some(missing) = links.find(|link| link.bytes.is_none()) {
             return Ok(Some(self.broken(format!("{} is missing", missing.name))));
         }
@@ -77,6 +80,9 @@ impl ChainJob<'_> {
         }
     }
 
+    /// Checks that each link is intact and follows the one before, and that the last one has the hash in
+    /// `id`. A file that is intact, but is no chain link or has another hash, has been `replaced` by someone
+    /// else.
     fn verify_links(&self, id: ChainLinkId) -> Result<(), Diagnostic> {
         let chain = deltas::of_chain(self.transfer.storage, self.ring, id.sequence())?;
         let mut end = None::<ChainEnd>;

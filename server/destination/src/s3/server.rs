@@ -1,4 +1,6 @@
-//! Sends requests to one HTTP server, and keeps the connections for the next ones.
+//! Sends requests to one HTTP server, which is S3 or an issuer of temporary credentials, and keeps the
+//! connections for the next requests. A route's `trust` is what verifies the server's certificate, and is
+//! `None` for plain HTTP.
 
 use super::account::{self, Env};
 use super::connector::{Connector, Route};
@@ -43,12 +45,15 @@ impl Server {
         Ok(Server::at(url, Route { proxy, ..route }))
     }
 
+    /// The server of a URL, without any proxy. It is for a container's local endpoint for credentials.
     pub(super) fn direct(url: &str, env: &Env) -> Result<Server, String> {
         direct_route(url, env).map(|(url, route)| Server::at(url, route))
     }
 
     fn at(url: Uri, route: Route) -> Server {
         let route = Arc::new(route);
+        // The options for headers tolerate servers that match header names by case, or send a malformed
+        // header.
         let pool = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_MAX)

@@ -1,4 +1,5 @@
-//! From JSON to protobuf.
+//! Converts the JSON of a request to protobuf. This module walks the nested messages itself, so that an error
+//! names the path of its field. `prost_reflect` converts the other fields.
 
 use crate::transcoder::parse::{Parsed, Values, field_named};
 use crate::transcoder::{Transcoder, VALUE};
@@ -65,6 +66,8 @@ impl Transcoder {
         json: Json,
         values: &Values,
     ) -> Result<Vec<u8>, InvalidField> {
+        // The parser has already encoded each `kvnode.v1.Value`, and has left its position in `values` in the
+        // JSON.
         if kind.full_name() == VALUE {
             let value = json.as_u64().and_then(|position| values.get(usize::try_from(position).ok()?));
             let value = value.ok_or_else(|| InvalidField::new("expected a value"))?;
@@ -84,6 +87,7 @@ impl Transcoder {
                 let reason = format!("unknown field; {} has {}", kind.name(), field_names(kind));
                 return Err(InvalidField::new(reason).inside(&abbreviate(&name)));
             };
+            // As in ProtoJSON, `null` is the same as an omitted field.
             if json.is_null() {
                 continue;
             }
@@ -99,7 +103,7 @@ impl Transcoder {
         Ok(message)
     }
 
-    /// Fails for one of the required fields.
+    /// Fails if a request must not omit this field.
     fn check_optional(&self, field: &FieldDescriptor) -> Result<(), InvalidField> {
         self.options.requirement(field).map_or(Ok(()), |reason| Err(InvalidField::new(reason)))
     }
@@ -113,6 +117,8 @@ impl Transcoder {
         message: &mut Vec<u8>,
     ) -> Result<(), InvalidField> {
         let kind = field.kind();
+        // Protobuf encodes a map as a list of messages with a `key` and a `value`. A map counts as nested
+        // only if its values are messages too.
         let has_messages =
             |entry: &MessageDescriptor| entry.map_entry_value_field().kind().as_message().is_some();
         let Some(nested) = kind.as_message().filter(|nested| !field.is_map() || has_messages(nested)) else {
@@ -120,6 +126,7 @@ impl Transcoder {
         };
         let mut add = |json| {
             let encoded = self.read_message(nested, json, values)?;
+            // An empty message does not satisfy a required field.
             if encoded.is_empty() {
                 self.check_optional(field)?;
             }
@@ -139,7 +146,8 @@ impl Transcoder {
         })
     }
 
-    /// The same for a field without nested messages, which the library converts.
+    /// Like `read_field`, for a field without nested messages. The library converts it as a message that has
+    /// only this field.
     fn read_scalars(
         &self,
         field: &FieldDescriptor,
@@ -151,7 +159,8 @@ impl Transcoder {
             encode_bytes(field.number(), &uuid.to_be_bytes().to_vec(), message);
             return Ok(());
         }
-        // A single string needs no conversion.
+        // A single string needs no conversion. An empty one is left to the library, which knows whether the
+        // field's default is encoded.
         if let (Json::String(text), Kind::String, false) = (&json, field.kind(), field.is_list())
             && !text.is_empty()
         {

@@ -44,6 +44,7 @@ impl SlotPools {
     fn semaphore(&self, key: (Work, bool, Queue), slots: usize) -> Arc<Semaphore> {
         let queues = &mut *self.queues.lock();
         queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            // Unused queues are removed only when the map would otherwise grow.
             if queues.len() == queues.capacity() {
                 queues.retain(|_, queue| queue.strong_count() > 0);
             }
@@ -53,6 +54,8 @@ impl SlotPools {
         })
     }
 
+    /// Waits for a slot, without a time limit. `memory_bytes` is the node's limit, from which the numbers of
+    /// slots follow.
     pub(super) async fn acquire(
         &self,
         work: Work,
@@ -66,6 +69,8 @@ impl SlotPools {
         let own = take(Queue::Own(tenant), tenant_slots).await;
         let reserved = async {
             let first = take(Queue::First(tenant), 1).await;
+            // 0 means that the call has no user. A user gets half of the reserved half, so that it cannot
+            // take them all with many collections.
             let user = if tenant.user == 0 {
                 None
             } else {

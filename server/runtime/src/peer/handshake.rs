@@ -1,7 +1,8 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 //!
 //! The connecting side sends the `Hello`, and the accepting side answers. Each message ends with its sender's
-//! `Identity`. If both sides have a login, a third message has the connecting side's proofs (`token`).
+//! `Identity`. If both sides have a login, a third message has the connecting side's proofs that it knows a
+//! token (see the module `token`). A *duplicate* is a node at another address that claims this node's id.
 
 use super::token::{self, Exchange, Side};
 use super::{PeerError, Peers};
@@ -140,6 +141,8 @@ pub(super) async fn perform_handshake(
     let identity = Identity::decode(body).map_err(malformed)?;
     let is_proved = exchange.verify(hello, welcome.sender.id, &identity);
     let is_duplicate = peers.is_duplicate(welcome.sender, &identity);
+    // A duplicate gets the third message even if it has rejected the connection, so that it can believe this
+    // node too. A peer that has proved no token gets the message without proofs.
     if (welcome.result.is_ok() || is_duplicate) && exchange.has_proofs(&identity) {
         let proofs = if is_proved { exchange.prove(hello, welcome.sender.id, &identity) } else { Vec::new() };
         let third = Identity { proofs, ..Identity::default() };
@@ -149,11 +152,14 @@ pub(super) async fn perform_handshake(
             sent.map_err(broken)?;
         }
     }
+    // If neither side requires a token, a node's certificate or a private or trusted address is enough
+    // (`admits`).
     let is_credible = is_proved || !token::needs_proof(peers, &identity) && peers.admits(stream, addr.ip());
     Ok(Answer { welcome, identity, is_proved, is_credible })
 }
 
-/// Returns the protocol version, if the answer to `hello` allows a connection.
+/// Returns the protocol version, if the answer to `hello` allows a connection. `hello.protocol` is the range
+/// of versions that this node speaks.
 pub(super) fn check_welcome(
     hello: &Hello,
     Answer { welcome, identity, is_proved, is_credible }: &Answer,
@@ -167,6 +173,7 @@ pub(super) fn check_welcome(
     } else if welcome.sender == peers.me && addr != peers.me.addr {
         return Err(PeerError::Itself { addr });
     }
+    // These problems are also recorded, so that the node can notice that its ring has locked it out.
     let mismatch = |problem: PeerError| {
         peers.record_mismatch(welcome.ring, &problem);
         Err(problem)

@@ -1,8 +1,9 @@
-//! Reads a collection's changes from its leader, for the hub and for watchers that catch up.
+//! Reads a collection's changes from its leader. The callers are the *hub*, which is a node's one
+//! subscription for all its watchers of a collection, and the watchers that have fallen behind the hub.
 //!
-//! One revision must fit into one peer message. Deleting a large prefix can exceed that because of the
-//! previous values, so the leader omits them, and they are fetched here with paged reads at the revision
-//! before.
+//! The events of one revision must fit into one peer message. With their previous values, those of a large
+//! deletion may not. The leader then omits these values, and this module fetches them with paged reads at the
+//! revision before.
 
 use super::{CollectionError, Collections};
 use auth::Caller;
@@ -51,6 +52,7 @@ impl Collections {
         let events = revision.events.iter_mut().filter(|e| e.lacks_previous());
         let mut missing: BTreeMap<Key, &mut Option<CollectionItem>> =
             events.map(|e| (e.current.key.clone(), &mut e.previous)).collect();
+        // The previous values together may be as large as the result of a range without a limit.
         let mut bytes_left = self.size_limits().unlimited_bytes;
         while let (Some(first), Some(last)) = (missing.keys().next(), missing.keys().next_back()) {
             let end = Key::new(&[last.as_bytes(), b"\0"].concat());
@@ -72,17 +74,20 @@ impl Collections {
         Ok(())
     }
 
-    /// The first changes after a revision, or an empty batch if the ring is unavailable. It has the changes
-    /// of all keys, whatever the caller may read.
+    /// The first changes after a revision, or an empty batch if the ring is unavailable. It reads as the node
+    /// itself (the default `Caller`), so it has the changes of all keys, whatever the caller may read.
     pub async fn history(
         &self,
         collection: &Key,
         after: u64,
         include_previous: bool,
     ) -> Result<WatchBatch, CollectionError> {
-        // A watch has no deadline.
+        // A watch has no deadline, so this waits for a slot however long that takes. `false` says that the
+        // read is not stale.
         let _slot = self.account().wait_for(Work::History, false).await;
         match self.on_behalf_of(Caller::default()).changes(collection, after, include_previous).await {
+            // An invalid name stays invalid, and ends the watch. Any other failure may pass, so the watcher
+            // asks again after a pause.
             Err(CollectionError::Failure(f))
                 if !matches!(f, Failure::KeyTooLong { .. } | Failure::KeyReserved) =>
             {

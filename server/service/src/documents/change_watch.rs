@@ -146,6 +146,8 @@ impl Api {
             events_max,
             ..KeyWatch::new(WatchSource::History(scope, common_prefix(&prefixes)), prefixes)
         };
+        // The first request has no position. A new watch gets the current one from it. A watch that resumes
+        // only probes which partitions are unreachable.
         let mut start = KeyWatch { is_probe: resumed.is_some(), ..watch.clone() };
         if whole_transactions {
             // This wakes the feed that the assembler will read, and fails before the upgrade is finished.
@@ -203,6 +205,8 @@ impl Api {
         }
     }
 
+    /// The error for a watch that cannot continue from its position. It counts as a lost watch in the
+    /// statistics, unless no rule keeps the history of its prefix.
     fn watch_lost(&self, loss: PositionLoss, scope: Scope, prefix: &str, is_whole: bool) -> ApiError {
         if loss != PositionLoss::NoRule {
             self.info.change_watches.lost.fetch_add(1, Ordering::Relaxed);
@@ -212,8 +216,8 @@ impl Api {
 }
 
 impl ChangeWatcher {
-    /// Its position, the core's copy while it waits, the tokens, and the events that wait for their
-    /// transactions.
+    /// An estimate of the watcher's memory without a batch. It counts its position several times: its own
+    /// copy, the core's while it waits, and the tokens. It adds the events that wait for their transactions.
     fn positions_bytes(&self) -> usize {
         let progress_bytes: usize =
             self.position.progress.values().map(|progress| progress.wire_bytes()).sum();
@@ -312,6 +316,8 @@ impl ChangeWatcher {
         let mut unmatched = Vec::new();
         let Some(filter) = &self.filter else { return Ok(unmatched) };
         for (number, (_, event)) in events.iter().enumerate() {
+            // An event without a value always passes. `item` is the key in a collection, and `name` otherwise
+            // the plain key.
             if let Some(value) = &event.value
                 && !filter
                     .matches(self.api.account(), event.item.as_ref().unwrap_or(&event.name), value)

@@ -29,7 +29,8 @@ fn ip_of(overlay_address: &str) -> Option<IpAddr> {
 
 impl Api {
     /// Returns once every earlier change of users is in force here. It also reports which of `names` are
-    /// *shadowed*: this node has a local user of that name.
+    /// *shadowed*: this node has a local user of that name, such as one in its users file, which hides the
+    /// ring's user.
     pub async fn sync_users(&self, names: &[String]) -> Result<v1::SyncUsersResponse, ApiError> {
         self.handle.caller().authorize(Permission::Monitor)?;
         let access = &self.info.access;
@@ -49,7 +50,9 @@ impl Api {
         })
     }
 
-    /// Waits until the members have the change of these users that was just stored.
+    /// Waits until the members have the change of these users that was just stored. The response lists the
+    /// members that have not answered in time, those that require no login, and those that shadow one of the
+    /// users.
     pub(super) async fn confirm_users(&self, mut names: Vec<String>) -> v1::ApplyUsersResponse {
         names.truncate(ASKED_NAMES_MAX);
         let node = self.on_behalf_of(Caller::default());
@@ -62,6 +65,7 @@ impl Api {
         let round_trip = members.iter().map(|m| Duration::from_micros(m.round_trip_microseconds())).max();
         let deadline =
             Instant::now() + TIMEOUT + ROUND_TRIPS * round_trip.unwrap_or_default().min(ROUND_TRIP_MAX);
+        // A node without a token for calling other nodes asks with that of the caller.
         let token = self.info.access.nodes_token().or(self.handle.caller().token().map(str::to_owned));
         let (node, names, token) = (&node, &names, token.as_deref());
         let ask = |member: v1::Member| async move {
@@ -93,8 +97,8 @@ impl Api {
     async fn members_with_clients(&self) -> Result<Vec<v1::Member>, ApiError> {
         let (is_replaced, mut members) =
             (self.node_status().await?.is_fully_replicated, self.members().await?);
-        // As in `status`, a dead memory-only member is forgotten once its replicas are replaced. It returns
-        // only by starting over.
+        // As in `status`, a dead member is forgotten once the ring is fully replicated, unless it is durable
+        // and still awaited (`is_absent`). A memory-only one returns only by starting over.
         members.retain(|m| {
             m.state() != State::Left && (m.state() != State::Dead || m.is_absent || !is_replaced)
         });

@@ -95,6 +95,9 @@ impl Destination {
         Ok(())
     }
 
+    /// Writes the batch. `try_call` may send it several times, and a later attempt then fails its comparisons
+    /// if an earlier one was applied. The batch is therefore sent again, against the new revision, until one
+    /// attempt is known to have succeeded.
     pub(super) async fn flush(&mut self) -> Result<(), Diagnostic> {
         if self.batch.is_empty() {
             return Ok(());
@@ -114,7 +117,8 @@ impl Destination {
                 Some(OpResponse::ResponseRange(range)) => range.header.map_or(0, |header| header.revision),
                 Some(_) | None => revision,
             };
-            // An earlier attempt of this batch may have made that revision.
+            // Invariant 1. After a retry it is not checked, because an earlier attempt of this batch may have
+            // made the revision `before`.
             if !is_retry {
                 self.expect_revision(before)?;
             }
@@ -131,6 +135,8 @@ impl Destination {
         ))
     }
 
+    /// The batch as one transaction. It begins with a read, whose header has the revision before it
+    /// (invariant 1), and has a comparison for each key (invariant 2).
     fn txn(&self) -> TxnRequest {
         let mut ops = vec![Op::RequestRange(RangeRequest {
             key: ALL.into(),

@@ -1,4 +1,8 @@
 //! Commits a transaction log. Only this module distinguishes single-key from multi-key commits.
+//!
+//! An *abort* is Scalaris' outcome for a commit that was not applied, and a *timeout* is one whose outcome is
+//! unknown. A ticket's `logged_keys` are those of the log as the client has sent it. Their versions are the
+//! same in all sendings, whereas each sending reads any other key again.
 
 use super::ticket::Ticket;
 use super::{CONCURRENT_OPERATIONS_MAX, Executor, WriteResult, change_failed};
@@ -93,6 +97,7 @@ impl Executor<'_> {
             // earlier sending was applied, so it is sent again as a declared repetition.
             let mut request = commit_request(log);
             request.log.trailer.ring = Some(ticket.point.ring);
+            // As in the other APIs, the id of such a commit is a session of its own, with the number 1.
             let op = Some(CommitId { seq: 1, ..ticket.id });
             reply = self.transact(TxRequest { op, is_retry: true, ..request }).await?;
         }
@@ -109,6 +114,7 @@ impl Executor<'_> {
             matches!(&reply, Reply::Transacted(done) if done.outcome == TxOutcome::Committed(Vec::new()));
         let has_new_keys = log.entries.len() > ticket.logged_keys.len();
         let has_lost_results = wrote_nothing && (is_failed || has_new_keys && !written.is_empty());
+        // With `will_retry` false, an abort names all changed keys.
         Ok(CommitResult { has_lost_results, ..self.result_of(log, reply, false).await? })
     }
 
@@ -141,6 +147,7 @@ impl Executor<'_> {
         } else {
             return Err(unexpected(&reply));
         };
+        // The failure concerns the whole commit, so an abort names all its keys.
         let keys: Vec<String> = log.entries.keys().cloned().collect();
         let outcome = change_failed(failure, keys.first().map_or("", String::as_str))?;
         Ok(if matches!(outcome, Outcome::Abort(_)) { Outcome::Abort(keys).into() } else { outcome.into() })
@@ -191,6 +198,7 @@ impl Executor<'_> {
                 let is_same = value.is_some() == entry.exists && (!entry.exists || version == entry.version);
                 if is_same { Outcome::Ok.into() } else { conflict(vec![key]) }
             }
+            // The read has failed. Nothing was to be written, so this is never an unknown outcome.
             Err(_) => Outcome::Abort(vec![key]).into(),
         })
     }

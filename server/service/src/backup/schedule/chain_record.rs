@@ -1,7 +1,7 @@
-//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it. The
+//! The state of a continuous backup, as the ring stores it, and the choice of the next full backup. The
 //! golden files `chain.json` and `chain-damaged.json` fix its form.
 //!
-//! The *holder* is the node that has the turn for deltas. It rewrites this record after every delta, and
+//! Here the *holder* is the node that has the turn for deltas. It rewrites this record after every delta, and
 //! after every check that found no change. A chain is *broken* if it cannot be continued, and *damaged* if it
 //! cannot even be restored up to its end. Each write keeps the holder's claim, and tells all nodes how much
 //! is saved.
@@ -94,11 +94,12 @@ pub(super) struct ChainRecord {
     pub(super) answered: Option<u64>,
 }
 
-/// What an attempt of the schedule does.
+/// What the schedule does when the next full backup is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FullBackup {
     /// A backup that no delta follows.
     Ordinary,
+    /// A backup that begins a new chain.
     Base,
     /// It reads this base again, and takes another only if it is damaged.
     CheckBase(ChainLinkId),
@@ -120,6 +121,8 @@ impl ChainRecord {
         location: &Location,
     ) -> Option<ChainLinkId> {
         let base = schedule.base_at(location);
+        // The recorded link is in another destination, so only a base at this one can be continued. Otherwise
+        // it is that link, or a newer base, unless its chain is broken (invariant 2).
         if self.location != location.to_string() {
             return base;
         }
@@ -132,7 +135,12 @@ impl ChainRecord {
         if self.saved_time_ms == 0 { None } else { ChainLinkId::parse(&self.link) }
     }
 
-    /// How long after the last write of this record `node` claims the turn.
+    /// How long after the last write of this record `node` claims the turn. `has_problem` says that `node`
+    /// cannot use the destination.
+    ///
+    /// It is the sum of three times. While another node holds the turn, `pause` lets that node's next write
+    /// arrive. After a holder has given up, `retry` delays the next try. `deference` lets the nodes go first
+    /// that are more likely to succeed than one that has just given up or has a problem.
     pub(super) fn wait(&self, node: &str, settings: &BackupSettings, has_problem: bool) -> Duration {
         let was_last = self.node == node;
         let pause = match self.is_held && !was_last {
@@ -193,6 +201,7 @@ impl ChainRecord {
         self.damage = Some(Damage { sequence: link.sequence(), time_ms, cause });
     }
 
+    /// Records a failed delta. Every `FAILURES_PER_TURN` failures in a row, the holder gives up the turn.
     pub(super) fn fail(&mut self, error: String) {
         (self.failures, self.error) = (self.failures.saturating_add(1), error);
         self.is_held = !self.failures.is_multiple_of(FAILURES_PER_TURN);
@@ -206,7 +215,8 @@ impl ChainRecord {
 
     /// The next full backup of a continuous backup, and the time between the last one and it.
     ///
-    /// While the deltas fail and are behind, full backups take their place.
+    /// `is_behind` says that writes have been unsaved for too long. If the deltas then fail, full backups
+    /// take their place.
     pub(super) fn next_full_backup(
         &self,
         schedule: &ScheduleRecord,
@@ -224,6 +234,7 @@ impl ChainRecord {
             return (FullBackup::Base, if is_saved_elsewhere { daily } else { soon });
         };
         let base = schedule.base_at(&settings.location);
+        // `base_need` is about the recorded link, and does not apply to a newer base.
         let need = if self.link == link.to_string() { self.base_need } else { BaseNeed::Daily };
         match need {
             BaseNeed::Urgent => (FullBackup::Base, soon),
@@ -231,6 +242,7 @@ impl ChainRecord {
             BaseNeed::Due if base.is_none() => (FullBackup::Base, soon),
             BaseNeed::Due => (FullBackup::Base, settings.interval),
             BaseNeed::Daily if is_behind && self.failures > 0 => (FullBackup::Base, settings.interval),
+            // No delta has followed the base, so the ring is idle.
             BaseNeed::Daily if base == Some(link) => (FullBackup::CheckBase(link), daily),
             BaseNeed::Daily => (FullBackup::Base, daily),
         }

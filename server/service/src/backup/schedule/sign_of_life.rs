@@ -2,7 +2,7 @@
 //! is a small file that names the newest chain link, and tells a standby that its source still runs.
 //!
 //! The writer has its own thread and connection, so a write that hangs delays neither a delta nor the renewal
-//! of the turn. Of the signs that become due meanwhile, only the latest is written.
+//! of this node's turn for backups. Of the signs that become due meanwhile, only the latest is written.
 
 use super::Schedule;
 use super::chain_record::ChainRecord;
@@ -44,8 +44,8 @@ pub(super) struct Signs {
 }
 
 impl Signs {
-    /// Has the sign of a new link written. The channel closes when that has ended, or a later sign has
-    /// replaced it.
+    /// Asks the writer for the sign of a new link. The returned channel closes when that write has ended, or
+    /// a later sign has replaced it.
     pub(super) fn announce(&self, ring: RingId, link: ChainLinkId, time_ms: u64) -> Receiver<()> {
         let (waiter, ended) = mpsc::channel();
         *self.latest.lock() = Some(DueSign { ring, link, time_ms, _waiter: Some(waiter) });
@@ -97,6 +97,8 @@ impl Writer {
 }
 
 impl Schedule<'_> {
+    /// The writer's loop, which never returns. It writes each sign that is announced, and otherwise that of
+    /// the link which the ring has recorded.
     pub(super) async fn renew_sign_of_life(&self) {
         let (mut worker, mut writer) = (Worker::default(), Writer::default());
         let (mut written, mut renew_at) = (None, Instant::now());
@@ -117,10 +119,13 @@ impl Schedule<'_> {
             };
             let ended = worker.run(&self.settings.location, write).await;
             let result;
+            // The writer was moved to the worker's thread, so it is lost if that thread hangs or does not
+            // start.
             (writer, result) = ended.unwrap_or_else(|stuck| (Writer::default(), Err(stuck)));
             if let Err(error) = result {
                 debug!(cause = error.cause, "cannot write the sign of life");
             }
+            // A failed write is not repeated. The next link or renewal makes up for it.
             (written, renew_at) = (Some(due.link), Instant::now() + interval * INTERVALS_PER_RENEWAL);
         }
     }

@@ -37,7 +37,12 @@ pub(super) fn precedes(earlier: &Header, later: &Header) -> bool {
         && position(earlier).zip(position(later)).is_some_and(|(earlier, later)| earlier.leads_to(&later))
 }
 
-/// `held` is the standby's point, and that link's header if it can still be read.
+/// Chooses the next step in `links`, the newest chain. `held` is the standby's point, if it has one, and that
+/// link's header if it can still be read. There are three cases:
+///
+/// - The point is in this chain. The next link follows it, but without the header all data is compared.
+/// - The point is in another chain. The step crosses over from the last link that precedes it.
+/// - Otherwise the standby takes the newest usable link in full, unless that is older than its point.
 pub(super) fn choose(
     links: &[StoredChainLink],
     held: Option<(&Point, Option<&Header>)>,

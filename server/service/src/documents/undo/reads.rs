@@ -1,4 +1,6 @@
-//! Reads what a revision replaced, and what has happened to its keys since.
+//! The reads of `kvnode undo`: what a revision of a collection has replaced, and what has happened to its
+//! keys since. The `Plan` decides from that which keys to write back. History that is no longer kept gives
+//! the error `Compacted`.
 
 use super::plan::Plan;
 use crate::collections::{CollectionError, Collections, WatchBatch};
@@ -26,6 +28,7 @@ pub(super) async fn revisions_after(
     let QueryData::Changes { revisions, up_to } = read.data else {
         return Err(CollectionError::UnexpectedReply);
     };
+    // Later revisions exist, so a read that does not advance cannot get their changes.
     if up_to <= after {
         return Err(StoreError::Compacted(after + 1).into());
     }
@@ -72,7 +75,7 @@ pub(super) async fn add_previous(
             }
         }
         memory.resize(bytes).map_err(HandleError::over_budget)?;
-        // The page began at that key, so its previous value is gone.
+        // The page began at `first`, and should have had it. So the previous value of that key is gone.
         if missing.contains_key(&first) {
             return Err(StoreError::Compacted(revision).into());
         }
@@ -94,6 +97,7 @@ pub(super) async fn observe_changes(
         return look_up(node, name, after, plan).await;
     }
     while after < now {
+        // `false` omits the previous values.
         let batch = node.changes(name, after, false).await?;
         batch.revisions.iter().flat_map(|later| &later.events).for_each(|event| plan.observe(&event.current));
         if batch.up_to <= after {
@@ -104,6 +108,8 @@ pub(super) async fn observe_changes(
     Ok(())
 }
 
+/// Reads only the latest version of each key that has yet to be undone. For a key of Consul's API, that
+/// includes the records with its flags and its lock (`records_beside`).
 async fn look_up(node: &Collections, name: &Key, after: u64, plan: &mut Plan) -> Result<(), CollectionError> {
     let records: BTreeSet<Key> =
         plan.pending().flat_map(|step| plan.records_beside(&step.event.current.key)).collect();
