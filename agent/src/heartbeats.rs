@@ -1,5 +1,11 @@
 //! The heartbeats that tell the ring that the agent's host is alive (`docs/design/registry.md`). They also
-//! report the results of the host's checks, and their replies bring the ring's records of the host.
+//! report the results of the host's checks, and their replies bring the ring's *records*: what the registry
+//! has of the host.
+//!
+//! The agent keeps its own *registrations*, which callers have made through it. The records normally override
+//! those. But if the registry's *history* has changed, because the ring is new or a salvage has lost writes,
+//! the agent writes its registrations back. During an *outage*, in which no node with a quorum answers, the
+//! agent answers for its host from its own state.
 
 use crate::host::{Contact, Host, Presence, RETRY_INTERVAL, jittered};
 use crate::log::Level;
@@ -24,10 +30,13 @@ const REFUSALS: [StatusCode; 5] = [
     StatusCode::INSUFFICIENT_STORAGE,
 ];
 
+/// Sends a heartbeat at each interval, and earlier when a result or a registration is to be reported.
 pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, String>) -> ! {
     let (name, log, mut logged) = (host.name_text(), host.log, None);
     let mut confirms_history = false;
     loop {
+        // The lock is held until the reply, so that no heartbeat follows the request that removes the host.
+        // Once the host has left, this task only waits for the process to end.
         let mut presence = host.presence.lock().await;
         if *presence == Presence::Left {
             drop(presence);
@@ -35,11 +44,13 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
         }
         *presence = Presence::At(address);
         let heartbeat = Heartbeat { confirms_history, ..host.checks.heartbeat(address, meta.clone()) };
+        // The reply may lack what is registered from now on, so both note this moment.
         host.scripts.begin_heartbeat();
         host.registrations.lock().begin_heartbeat();
         let reply = host.send(&heartbeat).await;
-        // What looks like a deregistration at a node may be a write that a salvage has lost. A salvage shows
-        // only after the registry's next write, so a second heartbeat asks the node to make one.
+        // If the records contradict a registration, it was either changed at a node or lost in a salvage. A
+        // salvage shows only after the registry's next write. So the reply is dropped, and one further
+        // heartbeat with `confirms_history` asks the node to make such a write.
         let records = reply.as_ref().ok().and_then(|reply| reply.records.as_ref());
         confirms_history = !confirms_history
             && records.is_some_and(|ring| host.registrations.lock().is_contradicted_by(ring));
@@ -51,6 +62,7 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
         note_outcome(host, &reply);
         host.has_reported.notify_waiters();
         drop(presence);
+        // Only a change of the outcome is logged.
         if logged.replace(kind_of_failure(&reply)) != logged {
             let failed = |cause: &str| {
                 log(Level::Error, format!("cannot report the host {name} as alive, retrying: {cause}"))
@@ -71,6 +83,7 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
     }
 }
 
+/// Adopts the checks and the records of a reply.
 fn accept(host: &Host, reply: HeartbeatReply) {
     // A reply has no checks if nothing has changed since the version that the heartbeat named.
     let Some(checks) = reply.checks else { return };
@@ -80,6 +93,7 @@ fn accept(host: &Host, reply: HeartbeatReply) {
         host.pin_ring(RingId(records.history.ring));
     }
     let before = registrations.registry.clone();
+    // `merge` returns whether the records are from a new history.
     if registrations.merge(reply.records.as_ref()) {
         (host.log)(
             Level::Warn,
@@ -94,29 +108,33 @@ fn accept(host: &Host, reply: HeartbeatReply) {
         }
     }
     host.contact.send_replace(Contact::Alive);
-    // A new ring does not know yet that the host is in maintenance, so it cannot put the host back in service
-    // while the agent's writes are pending.
+    // The ring's view is adopted, with one exception. If the agent has the host in maintenance and still has
+    // writes pending, the ring may be new and not know that yet, so it cannot put the host back in service.
     if reply.is_out_of_service || !registrations.has_pending() || !registrations.registry.is_out_of_service()
     {
         host.set_in_service(!reply.is_out_of_service);
     }
+    // The ring has just answered, so these are the checks outside an outage (`false`).
     host.scripts.forget_unused(&registrations.checks_to_run(false));
     host.follow_registrations(&registrations);
     host.checks.set_version(reply.version);
     host.request_save();
 }
 
+/// Updates what the agent knows of its name and of its contact with the ring.
 fn note_outcome(host: &Host, reply: &Result<(), Error>) {
     let status = reply.as_ref().err().and_then(client::forward::http_status);
     // A conflict means that another host has this name. Other errors say nothing about the name.
     if reply.is_ok() || status == Some(StatusCode::CONFLICT) {
         host.is_name_taken.store(reply.is_err(), Ordering::Relaxed);
     }
+    // Containers are not registered while this is `None`. They need not wait for more than the first
+    // heartbeat.
     if host.is_in_service().borrow().is_none() {
         host.set_in_service(true);
     }
-    // A new ring cannot answer for the host before it has accepted a heartbeat, so its refusal counts as an
-    // outage, in which the agent answers.
+    // The ring is new if the agent's client now talks to another ring than the last records came from. A new
+    // ring cannot answer for the host before it has accepted a heartbeat, so its refusal counts as an outage.
     let is_new_ring =
         host.registrations.lock().history.map(|history| RingId(history.ring)) != host.own.pinned_ring();
     set_contact(
@@ -131,17 +149,21 @@ fn note_outcome(host: &Host, reply: &Result<(), Error>) {
     );
 }
 
+/// Records the outcome of the last heartbeat. When an outage begins, the agent runs the checks of its own
+/// registrations.
 pub(crate) fn set_contact(host: &Host, contact: Contact) {
     let mut registrations = host.registrations.lock();
     if host.contact.send_replace(contact) != contact && contact == Contact::Outage {
         registrations.outage_began = Instant::now();
         host.follow_registrations(&registrations);
-        // The agent's records may depart from the ring's now, without a new version.
+        // The agent's state may now depart from the ring's, although the ring's version stays the same. So
+        // the next heartbeat has to fetch all checks.
         host.checks.refresh();
     }
 }
 
-/// Identifies a failure, so that it is logged only once. The cause is left out, because it differs by node.
+/// Identifies a failure by its message, so that it is logged only once. The cause is left out, because it
+/// differs by node. It is `None` for a success, and empty if no node has given a definite answer.
 fn kind_of_failure<T>(result: &Result<T, Error>) -> Option<String> {
     let error = result.as_ref().err()?;
     let answer = error.detail().filter(|_| !matches!(error, Error::Unknown(_)));

@@ -1,4 +1,6 @@
-//! The commands that this agent may run as checks.
+//! The commands that this agent may run as checks. The ring tells the agent which checks to run, so without
+//! this list anyone who can write the registry could run commands on the host. A check is *local* if the ring
+//! has it as registered through the host's agent.
 //!
 //! Invariants:
 //! 1. A command is allowed only if it was in the body of a registration through this agent, by a caller with
@@ -92,7 +94,7 @@ impl Scripts {
         *is_unsaved |= allowed.len() < count;
     }
 
-    /// Refuses the scripts that are not allowed.
+    /// Marks each check with a command as refused, unless the check is local and its command is allowed.
     pub(crate) fn judge(&self, checks: &mut [HostCheck]) {
         let state = self.state.lock();
         for check in checks.iter_mut().filter(|check| !check.definition.command.is_empty()) {
@@ -102,7 +104,7 @@ impl Scripts {
         }
     }
 
-    /// Writes the file if it is out of date. It blocks.
+    /// Writes the file if it is out of date, or if the last write has failed. It blocks.
     pub(crate) fn save(&self) {
         let is_unsaved = core::mem::take(&mut self.state.lock().is_unsaved);
         if let Some(file) = self.file.as_ref().filter(|file| is_unsaved || file.is_failing()) {

@@ -1,4 +1,5 @@
-//! The `Authorization` header of a client's calls and the CAs of its credential, which may follow a file.
+//! The `Authorization` header of a client's calls. It comes from a token or a *credential*, which is a token
+//! together with the CAs of its ring. If that is in a file, the client follows the file's changes.
 
 use crate::Error;
 use crate::provider::Provider;
@@ -54,8 +55,8 @@ fn read(path: &Path) -> Result<String, String> {
 }
 
 impl Authorization {
-    /// With both a token and a file, the token is used until the file is first read again. `fallback` applies
-    /// without either.
+    /// Returns `None` if there is no login. With both a token and a file, the token is used until the file is
+    /// first read again. Without either, `fallback` is asked for the token, and is followed like a file.
     pub(crate) fn new(
         token: Option<&str>,
         file: Option<&Path>,
@@ -88,8 +89,8 @@ impl Authorization {
         self.read_within(REREAD_INTERVAL, |login| login.header.clone())
     }
 
-    /// Reads the file again at once, and returns its header. Repeating a refused call helps only if it
-    /// differs.
+    /// Reads the file again at once, and returns the header. A refused call is worth repeating only if the
+    /// header has changed.
     pub(crate) fn reread(&self) -> HeaderValue {
         self.read_within(Duration::ZERO, |login| login.header.clone())
     }

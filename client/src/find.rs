@@ -157,8 +157,8 @@ impl FindPage {
 }
 
 impl Client {
-    /// Returns one page of the plain keys that match. A key that matches throughout is returned, but a page
-    /// is no snapshot.
+    /// Returns one page of the plain keys that match. The keys are not read at one instant, but a key that
+    /// matches during the whole find is always returned.
     pub async fn find(&self, find: &Find) -> Result<FindPage, Error> {
         self.find_in("", find).await
     }
@@ -167,6 +167,8 @@ impl Client {
     pub(crate) async fn find_in(&self, collection: &str, find: &Find) -> Result<FindPage, Error> {
         let request = &v1::FindRequest { collection: collection.to_owned(), ..find.0.clone() };
         let call = |channel| async move { documents(channel).find(request.clone()).await };
+        // Plain keys lie in all partitions, so any near node will do. `true` marks a read, which is safe to
+        // repeat.
         let target = if collection.is_empty() { Target::Near } else { Target::Leader(collection) };
         let (answer, node) = self.run(target, true, call).await?;
         FindPage::of(answer.into_inner(), find, &node.address)

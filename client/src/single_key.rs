@@ -80,8 +80,8 @@ impl Client {
     }
 
     /// Adds `by`, an integer or a double, to the number at `key`; a missing key counts as zero. Returns the
-    /// new version, and the sum if the node still has it. The key keeps its time of expiry; see also
-    /// [`Client::add_on_number_for`].
+    /// new version and the sum. The sum is `None` if the node no longer has it, although the addition was
+    /// applied. The key keeps its time of expiry; see also [`Client::add_on_number_for`].
     pub async fn add_on_number(&self, key: &str, by: Value) -> Result<(u64, Option<Value>), Error> {
         let answer = self.run_operation(Operation::add_on_number(key, &by)).await?;
         Ok((answer.version, answer.value))
@@ -127,6 +127,7 @@ impl Client {
             let (key, mut wrapped) = (operation.key(), None);
             let Method { path, request, read } = Method::of(&operation.kind, &mut wrapped);
             let (response, node) = if operation.is_get() {
+                // `true` marks the call as a read, which is always safe to repeat.
                 self.run(Target::Reader(key), true, |channel: Channel| channel.unary_encoded(path, request))
                     .await?
             } else {
@@ -148,7 +149,7 @@ struct Method<'a> {
 }
 
 impl<'a> Method<'a> {
-    /// `wrapped` keeps a request that the operation does not contain.
+    /// Most operations contain their call's request. For the others it is built here, and `wrapped` owns it.
     fn of(operation: &'a Op, wrapped: &'a mut Option<Box<dyn Encode + Send>>) -> Method<'a> {
         let method =
             |path: &'static str, request: &'a dyn Encode, read: fn(Bytes) -> Result<Done, Status>| Method {
@@ -172,6 +173,8 @@ impl<'a> Method<'a> {
                 let request: &'a (dyn Encode + Send) = &**wrapped.insert(Box::new(request));
                 method(collections::PUT_FOR, request, |b| decode(b).map(Done::Put))
             }
+            // The write may be of several kinds. The result of an addition has room for the answers to all of
+            // them.
             Op::KeepTtl(write) => {
                 let request = v1::KeepTtlRequest { write: Some(write.clone()) };
                 let request: &'a (dyn Encode + Send) = &**wrapped.insert(Box::new(request));

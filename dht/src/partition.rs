@@ -340,7 +340,7 @@ pub struct Partition {
     pub(crate) surveys: Vec<(u64, Survey)>,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
-    /// What the WAL has said about the times of TTLs.
+    /// The wall-clock times that the WAL has recorded for entries, by which TTLs run on across a restart.
     ttl_times: TtlTimes,
 
     // This node's leadership, and the sending of its entries.
@@ -556,6 +556,8 @@ impl Partition {
     /// this operation. It does for the steps by which the transactions that have begun are aborted or
     /// finished.
     fn is_served_when_demoted(&self, op: &PartitionOp) -> bool {
+        // `is_fenced` says whether the demotion refuses the action. It is unrelated to the fence of a commit
+        // id.
         let is_unfenced = matches!(op, PartitionOp::Execute(_, action) if !self.records.is_fenced(action));
         is_unfenced || is_served_during_restore(op) || matches!(op, PartitionOp::TxStatus(_))
     }
@@ -690,6 +692,7 @@ impl Partition {
         // The gateway can take these results from its own replica, see `own_entry`.
         let gateway_may_learn =
             matches!(proposal_key, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
+        // The log refuses if this node no longer leads. The rejection then names no other leader.
         let Some(index) = self.log.propose(command) else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
@@ -747,6 +750,7 @@ impl Partition {
         self.undecided.on_decided(index);
         let wire_bytes = command.wire_bytes();
         self.applied_bytes = self.applied_bytes.wrapping_add(wire_bytes);
+        // The count is 0 at a follower, and may lack the entries of an earlier leader.
         if self.proposed_bytes > 0 {
             let bytes = wire_bytes + command.amplification_bytes();
             self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
@@ -767,6 +771,7 @@ impl Partition {
             if !self.log.is_stale(&entry) {
                 self.records.apply(index, command);
                 self.records.settle_fully();
+                // A replay has no running time, so only the time in the WAL can date the entry.
                 self.note_ttl_event(index, &entry, None);
             }
         }
@@ -801,7 +806,7 @@ impl Partition {
             // The requests that wait for a key which is now free go ahead.
             self.grant_locks(ctx);
         }
-        // Any applied entry may let a waiting joint commit proceed.
+        // A *claim* here is a joint commit that waits for its keys. Any applied entry may let one proceed.
         if has_applied {
             self.pending.locks.wake_claims();
         }

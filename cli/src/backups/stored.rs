@@ -63,7 +63,7 @@ fn parse_time(text: &str) -> Result<u64, String> {
         "pass a time with its zone, such as 2026-12-26T03:00Z or 2026-12-26T04:00+01:00, or an age such as 2h"
     })?;
     if age.is_zero() {
-        // Whatever exists is old enough, even a full backup whose second has not ended.
+        // An age of zero admits every point, even a full backup from the current second.
         return Ok(u64::MAX);
     }
     let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0);
@@ -123,6 +123,8 @@ fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredCha
 
 /// The value of `--at` that selects a point: its time if that does, and otherwise its name.
 pub(super) fn at_text(point: &StoredBackup, all: &[StoredBackup], location: &Location) -> String {
+    // This tries the selection with the end of the point's second. It names the ring, so the rings' lines and
+    // the times at which they last served (`|_| 0`) do not matter.
     let unix_ms = point.time_s.saturating_add(1).saturating_mul(1000);
     let by_time = BackupChoice { at: Some(At::Time { unix_ms }), ring: Some(point.ring) };
     let is_selected = by_time
@@ -188,7 +190,8 @@ impl BackupChoice {
         Points::read(storage, listing, backups, self.ring, self.at_ms(), Reach::Ranges)
     }
 
-    /// Returns `None` if the argument is a local file.
+    /// Finds the point that `path` and the flags select: a file that either of them names, or else the newest
+    /// admitted point. Returns `None` if `path` is a local file.
     pub(crate) fn find(&self, path: &Path) -> Result<Option<Found>, Diagnostic> {
         refuse_delta(path)?;
         let Some(location) = location(path)? else { return self.refuse_for_file(path).map(|()| None) };
@@ -216,6 +219,7 @@ impl BackupChoice {
             .select(&heads, points.all(), &location)
             .map_err(|report| with_unconfirmed(report, &listing, &location))?;
         if self.is_empty()
+            // The ring `later.predecessor` has served the data after `chosen`, and has no backups here.
             && let Some(later) = lines.continued_elsewhere(chosen, points.all())
         {
             return Err(Diagnostic::new(
@@ -248,7 +252,8 @@ impl BackupChoice {
         ))
     }
 
-    /// The last admitted point of each ring that no other has replaced.
+    /// The last admitted point of each ring that no later ring of its line has replaced. `active_ms` gives
+    /// the last time at which a point's ring is known to have served.
     fn heads<'a>(
         &self,
         all: &'a [StoredBackup],

@@ -1,7 +1,12 @@
 //! `guard`: the parent of a supervised command. It exits only when the command's whole process tree is gone.
 //!
-//! Its own parent, the supervisor, sends it deadlines and signals. All times are `uptime`s. A *stray* is a
-//! process of the tree that is left although the guard has no child, which happens only outside Linux.
+//! Its own parent, the *supervisor*, is the `kvnode lock` or `kvnode register` that runs the command. The
+//! guard is a separate process, so that it can stop the command even if the supervisor hangs or is killed.
+//! The supervisor sends it signals to forward, and a *deadline* with the times for SIGTERM and for SIGKILL,
+//! or `None` for no limit.
+//!
+//! All times are `uptime`s. A *stray* is a process of the tree that is left although the guard has no child,
+//! which happens only outside Linux.
 
 use super::control::{Channel, Deadline, GuardCommand, GuardEvent};
 use super::exec::{cannot_run, this_program};
@@ -46,6 +51,7 @@ impl Guard {
         platform::set_process_name("kv-guard");
         let mut tree = Tree::adopt()?;
         let (mut supervisor, stdin) = Channel::inherit()?;
+        // The command is not started if the supervisor has gone, or if its first deadline has passed.
         let Some(GuardCommand::Deadline(deadline)) = supervisor.receive().await else { return Ok(()) };
         if deadline.is_some_and(|d| d.terminate <= uptime()) {
             supervisor.send(&GuardEvent::Expired);
@@ -53,6 +59,7 @@ impl Guard {
         }
 
         let mut process = this_program()?;
+        // `run-under` asks the kernel to kill the command if the guard dies, and then executes it.
         process.args(["run-under", &std::process::id().to_string(), "--"]).args(&self.command).stdin(stdin);
         // At a terminal the command stays in the shell's job, so that it can read input and Ctrl-Z suspends
         // it.
@@ -60,6 +67,7 @@ impl Guard {
             process.process_group(0);
         }
         let command = Pid::from_child(&process.spawn()?);
+        // This closes the guard's copy of the command's standard input.
         drop(process);
         tree.follow(command);
         supervisor.send(&GuardEvent::Started(command.as_raw_pid()));
@@ -134,6 +142,8 @@ impl State {
         let now = uptime();
         let kill_at = |state: &State| state.kill_at.into_iter().chain(state.deadline.map(|d| d.kill)).min();
         let is_kill_due = kill_at(self).is_some_and(|at| at <= now);
+        // The deadline has passed while the tree was not being stopped yet. SIGTERM is skipped if SIGKILL is
+        // due too.
         if self.kill_at.is_none() && self.deadline.is_some_and(|d| d.terminate <= now) {
             self.supervisor.send(&GuardEvent::Expired);
             if !is_kill_due {
@@ -175,6 +185,8 @@ impl State {
         }
     }
 
+    /// Sends a signal to the command, and with `to_group` also to the tree's processes in the command's
+    /// group.
     fn forward(&mut self, number: i32, to_group: bool) {
         let (Some(command), Some(signal)) = (self.command, platform::signal_with_number(number)) else {
             return;

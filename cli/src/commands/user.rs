@@ -99,7 +99,8 @@ enum RoleCommand {
 }
 
 impl User {
-    /// The users file that the variable names, if it applies.
+    /// The users file that `KVNODE_USERS` names. `import` ignores the variable, because it always writes to
+    /// the ring.
     fn file_of_variable<'a>(&self, env: &'a BTreeMap<String, String>) -> Option<&'a str> {
         env_value(env, "KVNODE_USERS").filter(|_| !matches!(self.what, UserCommand::Import { .. }))
     }
@@ -122,6 +123,8 @@ impl User {
         if matches!(&self.what, UserCommand::Edit(edit) if edit.may_print_token()) {
             make_stdout_private()?;
         }
+        // `--users` wins over the variable, and `file::run` is told whether the path came from the variable.
+        // Without a file, the command runs against the ring, on one thread.
         let output = match (self.file_of_variable(env), self.file) {
             (_, Some(path)) => file::run(self.what, &path, false),
             (Some(path), None) => file::run(self.what, path.as_ref(), true),
@@ -131,7 +134,8 @@ impl User {
     }
 }
 
-/// Prints a credential in place of the token, if one was issued. JSON has both.
+/// Replaces an issued token in the output with a *credential*, which is the token together with the ring's
+/// CAs. JSON has both.
 fn with_credential(mut output: Output, authorities: Vec<CertificateDer<'static>>) -> Output {
     let token = output.json["token"].as_str().map(str::to_owned);
     let Some(line) = token.and_then(|token| UserCredential { token, authorities }.line()) else {

@@ -20,7 +20,8 @@ use bytes::Bytes;
 use proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the last run has read in a collection. The first read there fetches those keys too.
+/// What the previous run, which ended in a conflict, has read in a collection. This run's first read there
+/// fetches those keys too.
 #[derive(Clone, Debug)]
 pub(super) struct ExpectedItems {
     collection: String,
@@ -30,6 +31,7 @@ pub(super) struct ExpectedItems {
     commit_bytes: Option<usize>,
 }
 
+/// The state of one run in its collection.
 #[derive(Debug)]
 pub(super) struct CollectionPart {
     pub(super) collection: Collection,
@@ -39,10 +41,10 @@ pub(super) struct CollectionPart {
     revision: u64,
     /// The latest entry of each key.
     log: BTreeMap<String, Bytes>,
-    /// The entries without a key, which only the commit needs.
+    /// The entries of the ranges that were read, which only the commit needs.
     further_entries: Vec<Bytes>,
     unsent: Unsent,
-    /// The fetched keys, including those that only the last run has needed.
+    /// The fetched keys, including those that only the previous run has needed.
     reads: Reads,
     /// The keys on whose stored state some result depends.
     used: BTreeSet<String>,
@@ -75,6 +77,7 @@ impl CollectionPart {
         }
     }
 
+    /// The collection's partition is the transaction's decision partition.
     pub(super) fn decider(&self) -> Decider<'_> {
         Decider { client: &self.collection.client, name: self.collection.name(), is_collection: true }
     }
@@ -84,6 +87,7 @@ impl CollectionPart {
     pub(super) async fn run(&mut self, operations: &[Operation], turn: &mut Turn) -> Result<Answers, Error> {
         let answers = if operations.iter().all(Operation::is_unconditional_put) {
             operations.iter().for_each(|put| self.unsent.put(put));
+            // A put has no version before the commit, so these answers are placeholders.
             vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]
         } else if operations.iter().all(|o| o.is_get() && !self.is_written(o.key())) {
             self.fetch(operations.iter().map(|get| get.key().to_owned()).collect(), turn).await?;
@@ -104,6 +108,7 @@ impl CollectionPart {
         Ok(answers)
     }
 
+    /// Buffers an addition whose result the caller does not need, so that it does not read its key.
     pub(super) fn add(&mut self, addition: &Operation) {
         self.unsent.add(addition);
     }
@@ -112,8 +117,9 @@ impl CollectionPart {
         self.written.contains(key) || self.unsent.contains(key)
     }
 
-    /// Adds the keys to `reads`. The first call of a retry waits for its turn, and also reads the expected
-    /// keys.
+    /// Adds the keys to `reads`. The first call of a retry also reads the expected keys. If the previous run
+    /// has written, it first reserves them and waits for its turn. `turn` keeps that reservation for the
+    /// commit.
     async fn fetch(&mut self, mut keys: BTreeSet<String>, turn: &mut Turn) -> Result<(), Error> {
         if let Some(ExpectedItems { keys, prefixes, commit_bytes: Some(wire_bytes), .. }) = &self.expected {
             let (keys, prefixes) = (keys.iter().cloned().collect(), prefixes.iter().cloned().collect());
@@ -135,6 +141,7 @@ impl CollectionPart {
     async fn send(&mut self, operations: &[Operation]) -> Result<Answers, Error> {
         let keys: BTreeSet<&str> = operations.iter().map(Operation::key).collect();
         let mut unsent = Vec::from_iter(keys.into_iter().flat_map(|key| self.unsent.of_key(key)).cloned());
+        // An addition that `operations` overwrite is never sent, so that it cannot fail.
         unsent.retain(|write| must_precede(write, operations));
         let mut answers = self.evaluate(&unsent, operations).await?;
         self.unsent.remove_overwritten(operations, &mut answers);
@@ -168,6 +175,8 @@ impl CollectionPart {
         range: v1::ItemRange,
         turn: &mut Turn,
     ) -> Result<v1::ItemRangeResult, Error> {
+        // The reservation comes first (invariant 2). The node then needs this run's writes in the range, to
+        // merge them with the stored keys.
         self.fetch(BTreeSet::new(), turn).await?;
         self.evaluate(&self.unsent.select(|key| covers(&range, key)), &[]).await?;
         self.prefixes.insert(range.prefix.clone());
@@ -229,6 +238,7 @@ impl CollectionPart {
     /// What the next run should fetch. `commit_bytes` is the size of this run's commit, if it has written.
     pub(super) fn into_expected(self, commit_bytes: Option<usize>) -> Option<ExpectedItems> {
         if !self.has_reads() {
+            // This run has not read the collection, so what an earlier one has read is still the best guess.
             return self.expected;
         }
         Some(ExpectedItems {

@@ -8,6 +8,9 @@
 //! A sweep serves both scans in the partitions in which no write intent is in the way, and leaves out the
 //! others. The gateway then sends the same scan to each of those, and it waits here.
 //!
+//! If a transaction has listed keys and writes, it takes a shared lock on the key `LISTING_FLAG`, by which a
+//! partition recognises it. Its id names its decision partition (`TxId::partition`).
+//!
 //! Invariants:
 //! 1. A check passes only if the change log proves that no key of a range has changed since its read point,
 //!    and no other transaction has a write intent there.
@@ -66,7 +69,9 @@ pub(super) struct BlockedScan {
 }
 
 impl BlockedScan {
-    /// The age of its transaction, if that may abort younger ones. A listing may do so only in a retry.
+    /// The start time of its transaction, if that may abort younger ones. A listing may do so only if it has
+    /// a reservation, which it has after a conflict. `Ends` only fetches the ends of the logs, and never
+    /// waits.
     fn started_us(&self) -> Option<u64> {
         match self.scan.role.as_ref()? {
             ScanRole::Listing(reservation) => Some(reservation.as_ref()?.turn.started_us),
@@ -170,6 +175,7 @@ impl Partition {
             && blocked.awaited.is_empty()
         {
             let scanned = |page| AttemptResult::Scanned(Options(()), Box::new(Ok(page)));
+            // Unlike a sweep, this checks a single partition, which `COMPARED_CHANGES_MAX` bounds.
             let mut work_left = usize::MAX;
             match self.check_ranges(ctx, check, &mut work_left) {
                 RangeVerdict::Unchanged => return caller.respond(ctx, scanned(ScanPage::default())),
@@ -214,7 +220,7 @@ impl Partition {
         }
     }
 
-    /// The transactions that keep a scan waiting, each with the age of the scan's own.
+    /// The transactions that keep a scan waiting, each with that scan's `started_us`.
     pub(super) fn blockers_of_scans(&self) -> impl Iterator<Item = (&TxId, Option<u64>)> {
         let scans = self.pending.blocked_scans.iter();
         scans.flat_map(|blocked| blocked.awaited.iter().map(move |tx| (tx, blocked.started_us())))

@@ -59,6 +59,7 @@ pub(super) struct Loaded {
 /// What was read from a data directory.
 struct Stored {
     began: Instant,
+    /// The core's state, as far as the WAL has rebuilt it.
     replay: Replay,
     /// The node and its log; `None` if the directory is empty.
     log: Result<Option<(NodeId, Replayed)>, Error>,
@@ -107,6 +108,8 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     let loaded = async {
         let read = spawn_blocking(move || (loader.read(&dir), loader, dir));
         let (stored, loader, dir) = read.await.map_err(RunError::internal)?;
+        // A directory without data starts as a new node if it is a copy of a running node's, or if it has
+        // only an empty ring of its own and is to join another. A copy with data fails here.
         let needs_new_id = match &stored.log {
             Ok(Some((id, _))) => copies::needs_new_id(*id, &stored.replay, setup, sockets).await?,
             Ok(None) | Err(_) => false,
@@ -150,6 +153,7 @@ struct Loader {
 
 impl Loader {
     fn config_with(&self, clock: Clock) -> Config {
+        // A new ring derives its first version from the wall clock. A test can make it start at 1 instead.
         let clock_origin_ms = (!crate::test_hooks::has_small_versions()).then(|| clock.origin_unix_ms());
         Config { clock_origin_ms, ..self.config.clone() }
     }
@@ -174,6 +178,7 @@ impl Loader {
         Ok(Loaded { repair: Some(repair), ..self.without_wal(NodeKind::Gateway)? })
     }
 
+    /// Replays the directory's WAL, without modifying it. A directory without a node id is empty.
     fn read(&self, dir: &DataDir) -> Stored {
         let (began, mut replay) = (Instant::now(), Replay::within(&self.config));
         let log =
@@ -187,6 +192,7 @@ impl Loader {
     fn replay(&self, dir: &DataDir, replay: &mut Replay) -> Result<Replayed, Error> {
         let report = |from: u64, to: u64, Progress { read_bytes, total_bytes }| {
             self.percent.send_replace(from + (to - from) * read_bytes / total_bytes.max(1));
+            // `from` and `to` are the pass's range of percentages. The second pass counts on from the first.
             let earlier_bytes = if from == 0 { 0 } else { total_bytes };
             self.loaded_bytes.store(earlier_bytes + read_bytes, Ordering::Relaxed);
         };
@@ -203,6 +209,7 @@ impl Loader {
         self.open(dir, Stored::empty(replay))
     }
 
+    /// Creates the core from what was read, and starts the WAL for it.
     fn open(&self, dir: &DataDir, Stored { began, mut replay, log }: Stored) -> Result<Loaded, RunError> {
         let (id, replayed) = match log {
             Ok(Some((id, replayed))) => (id, Some(replayed)),
@@ -230,6 +237,7 @@ impl Loader {
             Ok(core) => core,
             Err(RestoreError::HasLeft) => {
                 info!(dir = %path, former = %id, "the node of this data directory has left its ring: starting as a new node");
+                // The ring may still wait for the former node, so the new one announces its retirement.
                 return self.start_anew(dir, Replay::succeeding(id));
             }
             Err(RestoreError::Outdated) => return self.gateway(Repair::outdated(dir, id, summary.node)),
@@ -285,6 +293,7 @@ fn repair_when_there_is_space(replayed: &mut Replayed) -> Result<(), Error> {
     result
 }
 
+/// Logs the faults that the replay has tolerated.
 fn log_findings(report: &Report) {
     if let Some(at) = &report.torn_tail {
         info!(%at, "discarded an incomplete last write, which was never acknowledged");

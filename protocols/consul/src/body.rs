@@ -19,6 +19,8 @@ pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Byte
         read => read.map_err(Diagnostic::from)?,
     };
     let account = body.account();
+    // `with_room` waits briefly if memory can be freed. The 0 is the size of a parsed tree, which `read_json`
+    // adds.
     account.with_room(|| account.hold_text(bytes.len(), 0)).await?;
     Ok(bytes)
 }
@@ -31,6 +33,8 @@ pub(crate) async fn read_json(body: &mut ClientBody, bytes_max: usize) -> Result
     Ok(bytes)
 }
 
+/// Holds the memory that `text` takes once it is parsed. `measure` can also find the longest of some arrays,
+/// which is not needed here.
 pub(crate) fn hold_tree(account: &Account, text: &[u8]) -> Result<(), Diagnostic> {
     account.hold(Class::Requests, json_scan::measure(text, |_| false).0)
 }
@@ -60,7 +64,7 @@ pub(crate) fn is_zero(json: &Json) -> bool {
     }
 }
 
-/// The members of an object.
+/// The members of an object. `text`, `number` and `flag` give a missing member its zero value, as Go does.
 #[derive(Clone, Copy)]
 pub(crate) struct Members<'a>(&'a serde_json::Map<String, Json>);
 

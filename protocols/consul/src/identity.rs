@@ -4,7 +4,8 @@
 //! its agent that it does not know. So the agent is the caller's machine, not the node that it asks: every
 //! node gives it the same answer, and two machines share nothing.
 //!
-//! An agent only separates IDs. Permissions belong to users.
+//! An agent only separates IDs. Permissions belong to users. In Consul's catalog, each agent's machine is a
+//! *node* too, which is what `node_name` and `node_id` are about.
 
 use crate::diagnostics::malformed;
 use auth::Caller;
@@ -38,6 +39,8 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
+    /// The agent of a request. Its name is the one in `AGENT_HEADER`, or else the client's address. If that
+    /// is unknown too, all such requests of one user share an agent.
     pub(crate) fn of(head: &Parts, caller: &Caller, info: &ServerInfo) -> Result<Agent, Diagnostic> {
         let peer = head.extensions.get::<ClientAddress>();
         let address =
@@ -91,7 +94,8 @@ fn untrusted_proxy(peer: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Opt
     }
     let mut earlier = earlier_hops(headers).skip_while(|hop| hop.is_some_and(|ip| proxies.contains(ip)));
     let nearest = earlier.next()??;
-    // Two proxies on one path may both name the client.
+    // That hop is a proxy only if it names another hop before itself. A repeat of its own address does not
+    // count, because two proxies on one path may both name the client.
     earlier.any(|hop| hop != Some(nearest)).then_some(nearest)
 }
 
@@ -109,7 +113,7 @@ fn earlier_hops(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
 fn origin(mut hop: IpAddr, headers: &HeaderMap, proxies: &Networks) -> Option<IpAddr> {
     let (mut earlier, mut forwarded) = (earlier_hops(headers), None);
     while proxies.contains(hop) {
-        // A client may be in the network of the proxies.
+        // If the hops end here, the last one is a client within the network of the proxies.
         let Some(ip) = earlier.next() else { return forwarded };
         hop = *forwarded.insert(ip?);
     }

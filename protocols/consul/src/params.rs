@@ -15,6 +15,7 @@ const WAIT_MAX: Duration = Duration::from_mins(10);
 /// How often a waiting query checks that its caller still has access, and that the node still has a quorum if
 /// it needs one.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// See `Consistency::index_patience`.
 const INDEX_PATIENCE: Duration = Duration::from_secs(5);
 const STALE_INDEX_PATIENCE: Duration = Duration::from_secs(1);
 /// Each `tag` is compared with every instance.
@@ -37,8 +38,9 @@ impl Consistency {
         matches!(self, Consistency::Stale(_))
     }
 
-    /// How long an answer of this age waits for each step that makes its index the same as at other nodes:
-    /// reading the history, and raising the floor. A very stale answer shows that no quorum would reply.
+    /// How long an answer of this age waits for each of the two steps that make its Consul index the same as
+    /// at other nodes: reading the collection's history, and raising the index floor. A very stale answer
+    /// does not wait, because its age shows that no quorum would reply.
     pub(crate) fn index_patience(self, age: Duration) -> Duration {
         match self {
             Consistency::Stale(_) if age > STALE_AFTER => Duration::ZERO,
@@ -72,6 +74,7 @@ pub(crate) struct Params {
     pub(crate) names_segment: bool,
     /// The health of a service is one word instead of JSON.
     pub(crate) is_text: bool,
+    /// Whether registering an instance removes those of its checks that the request does not name.
     pub(crate) replaces_checks: bool,
     /// Whether maintenance mode is turned on or off.
     pub(crate) enable: Option<bool>,
@@ -92,10 +95,14 @@ pub(crate) struct Params {
 pub(crate) struct KvParams {
     pub(crate) is_recursive: bool,
     pub(crate) lists_keys: bool,
+    /// The response is the bare value instead of JSON.
     pub(crate) is_raw: bool,
+    /// With `lists_keys`, the delimiter of folders. Empty if there is none.
     pub(crate) separator: String,
     pub(crate) flags: u64,
+    /// The `ModifyIndex` that the key must have. With 0, a put requires that the key does not exist.
     pub(crate) cas: Option<u64>,
+    /// The session for which the write takes the key's lock, or with `release` gives it up.
     pub(crate) acquire: Option<String>,
     pub(crate) release: Option<String>,
 }
@@ -189,14 +196,15 @@ impl Params {
         } else {
             seconds("max-age=")
         };
-        // The catalog only gets old through an error, so `stale-if-error` always extends the accepted age.
+        // `stale-if-error` is the age that the client accepts if the cache cannot be refreshed. The catalog
+        // gets old for no other reason, so that age always applies.
         self.cache_age_max =
             age_max.map(|age| Duration::from_secs(age.max(seconds("stale-if-error=").unwrap_or(0))));
         self
     }
 
-    /// The value that replaces the header `Authorization`. As in Consul, the parameter `token` wins over
-    /// `X-Consul-Token`.
+    /// The value that replaces the header `Authorization`, if the request has a token in one of Consul's
+    /// forms. As in Consul, the parameter `token` wins over `X-Consul-Token`.
     pub(crate) fn bearer(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let header =
             headers.get("x-consul-token").map(HeaderValue::as_bytes).filter(|token| !token.is_empty());

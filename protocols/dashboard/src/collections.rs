@@ -47,7 +47,8 @@ pub(super) async fn handle(api: &Api, verb: &str, body: &Json) -> Option<JsonRes
     Some(into_response(answer))
 }
 
-/// Answers the views that can fall back to stale reads. `None` if there is no such view.
+/// Answers the views that can fall back to stale reads. `label` adds the field `stale`, which says whether
+/// they did. `None` if there is no such view.
 async fn read(api: &Api, view: &str, body: &Json) -> Option<Answer> {
     let collection =
         if view.starts_with("services") { discovery::COLLECTION } else { field(body, "collection") };
@@ -91,11 +92,13 @@ async fn all(api: &Api, chosen: &Key, body: &Json) -> Answer {
     let collections: Vec<Json> =
         readable.clone().take(COLLECTIONS_MAX).take_while(|c| budget.admit(&c.name)).map(one).collect();
     let is_whole = listed.is_complete && readable.count() == collections.len();
+    // The page is told which collection serves the caller's etcd requests: its own key space, or the default.
     let etcd = api.handle().caller().etcd_key_space();
     let etcd = etcd.unwrap_or_else(|| Key::new(api.info().settings.etcd_collection.as_bytes()));
     let etcd = may_read(&etcd).then(|| names::text(&etcd));
     let mut fallback = Fallback::new(api, body);
     if lacks_quorum(api).await {
+        // This marks the list as stale, with an unknown age.
         fallback.record(None);
     }
     Ok(fallback

@@ -21,6 +21,7 @@ fn key_of(body: &Json) -> Result<(String, Key), JsonResponse> {
     Ok((key.to_owned(), Key::new(key.as_bytes())))
 }
 
+/// The condition in the field `if`: none, `"absent"`, or the version that the key must have.
 pub(super) fn condition_of(body: &Json) -> Result<Condition, JsonResponse> {
     match body.get("if") {
         None | Some(Json::Null) => Ok(Condition::Always),
@@ -33,6 +34,7 @@ pub(super) fn condition_of(body: &Json) -> Result<Condition, JsonResponse> {
     }
 }
 
+/// A missing `ttl_seconds` keeps the key's TTL, and `null` removes it.
 fn expiry_of(body: &Json) -> Result<Expiry, JsonResponse> {
     match body.get("ttl_seconds") {
         None => Ok(Expiry::Keep),
@@ -66,6 +68,7 @@ async fn try_handle(api: &Api, verb: &str, body: &Json) -> Result<JsonResponse, 
 }
 
 async fn get(api: &Api, key: &str, body: &Json) -> Result<JsonResponse, JsonResponse> {
+    // Without a quorum it falls back to a stale read, and `label` says so in the response.
     let mut fallback = Fallback::new(api, body);
     let found = fallback.read(|staleness| api.read_key(key, staleness)).await;
     let json = match found.map_err(|e| api_error_json(&e))? {
@@ -78,7 +81,8 @@ async fn get(api: &Api, key: &str, body: &Json) -> Result<JsonResponse, JsonResp
     Ok((200, fallback.label(json)))
 }
 
-/// Writes the value in `body`, with the TTL in `body`. The key comes with the name that the page shows.
+/// Writes the value in `body`, with the TTL in `body`, to a key of `collection` or to a plain key. `name` is
+/// the key as the page shows it.
 pub(super) async fn put(
     api: &Api,
     collection: Option<&Key>,
@@ -139,6 +143,8 @@ pub(super) fn reply_json(key: &str, reply: Reply) -> JsonResponse {
     }
 }
 
+/// What one replica has of a key. `sight` says what it answered, and `n` is the last log index that it has
+/// applied. `settled` is always true, and is unrelated to a settled collection.
 fn replica_json(r: &InspectedReplica) -> Json {
     let mut json = match r.state {
         ReplicaKeyState::NoResponse => json!({ "sight": "silent" }),

@@ -119,7 +119,8 @@ impl JsonGateway {
         JsonGateway { methods: LazyLock::new(Methods::new), readiness }
     }
 
-    /// Whether the path is one of the gateway's.
+    /// Whether the path is one of the gateway's. `/v3alpha/` has no methods, and only gets etcd's form of a
+    /// 404.
     pub(super) fn serves(path: &str) -> bool {
         matches!(path, "/version" | "/health")
             || Check::at(path).is_some()
@@ -131,7 +132,8 @@ impl JsonGateway {
         let path = request.uri().path();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let query = request.uri().query().unwrap_or_default();
-        // The reasons of a failed probe can name the ring's members.
+        // The reasons of a failed health check can name the ring's members, so a client at a public address
+        // gets them only if it has logged in.
         let shows_reasons =
             request.extensions().get::<PublicAddress>().is_none() || etcd.api.handle().caller().is_user();
         if let Some(check) = Check::at(path) {
@@ -161,7 +163,7 @@ impl JsonGateway {
             return method_not_allowed("POST");
         }
         let answered = async {
-            // The largest message fits, in base64.
+            // Base64 adds a third, so half as much again is enough for the largest message.
             let mut bytes_max = etcd.message_bytes_max() / 2 * 3;
             if etcd.api.info().access.has_users() && !etcd.api.handle().caller().is_user() {
                 bytes_max = LOGIN_BYTES_MAX;
@@ -201,6 +203,8 @@ impl JsonGateway {
             .body(Body::new(Full::new(messages)));
         let answer = etcd.call(request.map_err(|e| Status::internal(e.to_string()))?).await;
         if !method.is_server_streaming() {
+            // Nothing (`""`) follows the JSON. If a write's response does not fit into memory,
+            // `status_of_write` reports an unknown outcome.
             let text = self.methods.transcoder.unary(&method.output(), answer, "", &account).await;
             return text
                 .map_err(status_of_write)
@@ -228,6 +232,7 @@ pub fn encode(
     operations_max: usize,
 ) -> Result<Bytes, Status> {
     let is_txn = kind.name() == "TxnRequest";
+    // Before anything is parsed, this finds the memory that parsing takes, and a transaction's longest list.
     let (tree_bytes, operations) = json_scan::measure(body, |array| {
         is_txn && matches!(array.name, b"compare" | b"success" | b"failure")
     });
@@ -257,6 +262,7 @@ pub(super) fn error_response(status: &Status) -> Response<Body> {
     with_body(http_code(status.code()), JSON, error_json(status, false).to_string())
 }
 
+/// An error as etcd writes it, which has another shape for a method that streams its responses.
 fn error_json(status: &Status, is_stream: bool) -> Json {
     let (code, message) = (i32::from(status.code()), status.message());
     if !is_stream {

@@ -1,4 +1,8 @@
-//! Routing: answering lookup queries, advancing this node's lookups, and using their results.
+//! Routing in Chord: answering lookup queries, advancing this node's lookups, and using their results.
+//!
+//! A *lookup* finds the nodes that follow a position on the circle. Its origin asks one node after the other,
+//! and each either knows them (`Found`) or names nodes that are closer (`Closer`). A node knows its nearest
+//! neighbours, and its *fingers*, which are nodes at doubling distances.
 //!
 //! Source: Stoica et al. 2001, section 4.3.
 
@@ -22,6 +26,7 @@ impl Chord {
         if !self.is_member() {
             return Vec::new();
         }
+        // The rank is the clockwise distance from `position`, so the node just before it has the highest.
         let here = self.me.rank_from(position);
         let known = self.successors().iter().copied().chain(self.fingers.iter());
         let mut before: Vec<Peer> = known.filter(|p| p.rank_from(position) > here).collect();
@@ -40,7 +45,8 @@ impl Chord {
         purpose: LookupPurpose,
         via: Option<NodeRef>,
     ) {
-        // A self-lookup through another node may be probing another ring, so it uses no local candidates.
+        // A *self-lookup* asks for this node's own position. Through `via`, it may be probing another ring,
+        // so it uses no local candidates.
         let is_elsewhere = purpose == LookupPurpose::OwnPosition && via.is_some();
         let candidates = if is_elsewhere { Vec::new() } else { self.closest_preceding(position) };
         self.lookups.start(lookup, position, purpose, via, candidates);
@@ -60,6 +66,7 @@ impl Chord {
         }
     }
 
+    /// Ends a lookup with its answer, unless it has ended already. Only one for a `Caller` has an output.
     pub(super) fn on_found(
         &mut self,
         now: Time,
@@ -75,6 +82,7 @@ impl Chord {
                 self.outputs.push_back(ChordOutput::Found { lookup: id, position, successors, path });
             }
             LookupPurpose::Finger(finger) => {
+                // `set` returns whether the finger has changed. The others may then be outdated too.
                 if let Some(first) = successors.first().copied()
                     && first != self.me
                     && self.fingers.set(finger, first)
@@ -83,7 +91,8 @@ impl Chord {
                 }
             }
             LookupPurpose::OwnPosition => {
-                // The node through which the lookup began has answered, so it is no longer lost.
+                // `lost` has the peers that had stopped responding. The first node of this lookup has
+                // answered.
                 self.lost.retain(|p| p.node.id != lookup.first);
                 let next = successors.iter().find(|p| p.node.id != self.me.node.id).copied();
                 self.on_self_lookup_done(now, predecessor, next);

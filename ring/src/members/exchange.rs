@@ -1,5 +1,11 @@
 //! Handling of gossip messages: pings, acks, indirect probes and anti-entropy, in which two nodes compare
-//! their tables. A *digest* lists the incarnation and state of each entry of the sender's table.
+//! their tables. A *digest* lists the incarnation and state of each entry of the sender's table. That pair is
+//! the entry's *rank*, and the higher rank is the newer. Most messages also spread `has_data`, which says
+//! that the ring may have acknowledged a write.
+//!
+//! A *probe* here is a numbered ping. A node that gets no ack sends a `PingRequest` to a third node, which
+//! pings the target for it, and notes that in `relays`. A *detour* records the relay through which a member
+//! was last reached.
 //!
 //! Invariants:
 //! 1. A digest is answered with at most one table and one digest. Digests are rate-limited per node, so every
@@ -84,6 +90,7 @@ impl Members {
         }
     }
 
+    /// Pings `target` on behalf of `from`. A request beyond `relays_max` is dropped, like a lost message.
     fn on_ping_request(&mut self, now: Time, from: NodeRef, probe: u64, target: NodeRef) {
         if target.id == self.me.node.id {
             return self.send(from, Gossip::IndirectAck { probe, target: target.id });
@@ -101,14 +108,17 @@ impl Members {
         self.send(target, Gossip::Ping { probe: ours, updates, has_data: self.has_data });
     }
 
+    /// Handles the news that `target` has answered the ping which `from` has sent for this node.
     fn on_indirect_ack(&mut self, now: Time, from: NodeRef, probe: u64, target: NodeId) {
-        // An ack matters to a detour even if no probe waits for it, as after `seek_better_relay`.
+        // The ack confirms the detour's relay, or shows a better one. That counts even if no probe waits for
+        // the ack, as when `seek_better_relay` has asked for it.
         if self.improves_detour(target, from.id)
             || self.detour_via(target).is_some_and(|via| via.id == from.id)
         {
             self.record_indirect_ack(now, target, from.id);
         }
         let Some(m) = self.table.others.get_mut(&target) else { return };
+        // Only an ack from the current period of probing shows that the member has ended its silence.
         if m.probe_state.as_ref().is_none_or(|p| probe < p.first_probe) {
             return;
         }
@@ -172,8 +182,9 @@ impl Members {
         self.send(to, Gossip::Digest { entries, has_data: self.has_data });
     }
 
-    /// The updates to piggyback on one message. A member that does not answer is pinged so often that it
-    /// would use up all their transmissions, so it gets none while another member does answer.
+    /// The updates to piggyback on one message. Each update is sent a limited number of times. A member that
+    /// does not answer is pinged so often that it would use up that number, so it gets none while another
+    /// member does answer.
     pub(super) fn updates_for(&mut self, to: NodeId) -> Vec<MemberInfo> {
         if self.get(to).is_some_and(|m| !self.answers_directly(m))
             && self.iter().any(|m| self.answers_directly(m))
@@ -183,7 +194,8 @@ impl Members {
         let members = self.table.others.len() + 1;
         // As in SWIM, the transmissions of an update grow with the logarithm of the ring's size.
         let sends_max = 3 * (usize::BITS - members.leading_zeros()) + 3;
-        // A member sends its changes to all that it monitors, which in a small ring leaves little to pass on.
+        // A *report* is an update that does not change the membership. A member sends its changes to all that
+        // it monitors, which in a small ring is everyone, so others need hardly pass a report on.
         let report_sends_max = if members <= self.config.monitor_all_max { 3 } else { sends_max };
         let ids = self.updates.pick(to, self.config.updates_per_message_max, sends_max, report_sends_max);
         let info_of = |id: NodeId| {

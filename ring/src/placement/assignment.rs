@@ -11,6 +11,7 @@
 //! stops when it has reached its bound. The other nodes' turns are the same whether or not one node is
 //! present, so a join or leave changes little.
 //!
+//! The *failure domains* admit a node to a partition if its replicas stay spread over zones and processes.
 //! Nodes of one ring must compute the same result, so a released rule never changes.
 //!
 //! Source: Stoica et al. 2003, Chord (replicas on the successor list); Eisenbud et al. 2016, Maglev (turns
@@ -48,6 +49,8 @@ impl Permutation {
     }
 
     fn nth(&self, n: u32) -> usize {
+        // Both steps are bijections: multiplying by an odd number and adding, and the xor with the upper
+        // bits.
         let round = |x: u64, key: &u64| {
             let x = x.wrapping_mul(key | 1).wrapping_add(key >> 32) & self.mask;
             x ^ (x >> self.shift)
@@ -56,6 +59,7 @@ impl Permutation {
     }
 }
 
+/// An assignment under construction. `replicas` is R.
 struct Assignment {
     replicas: usize,
     /// R places for each partition, which hold indexes of nodes. Partition p uses its first `filled[p]`.
@@ -87,7 +91,8 @@ pub(super) fn assign(
     assignment.members
 }
 
-/// The most replicas that each node takes.
+/// The most replicas that each node takes. Shares are fixed-point numbers in units of `ONE_REPLICA`. At 105
+/// %, a share of 100 replicas gives 105, and one of 2.5 gives 3, because a bound is never below its share.
 fn bounds(shares: &[u64], percent: u64) -> Vec<u64> {
     shares
         .iter()
@@ -156,6 +161,7 @@ impl Assignment {
         }
     }
 
+    /// The rule *scattered*. A heap has the time of each node's next turn.
     fn take_turns(
         &mut self,
         nodes: &[(NodeId, Position)],
@@ -195,6 +201,8 @@ impl Assignment {
             while self.filled[partition] < self.replicas {
                 let admitted =
                     (0..shares.len()).filter(|node| domains.admits(self.members_of(partition), *node));
+                // The node that is least full relative to its share, with the new replica. The shift keeps
+                // precision.
                 let emptiest = admitted.min_by_key(|node| ((self.held[*node] + 1) << 40) / shares[*node]);
                 self.add(partition, emptiest.expect("admitted members can be completed"));
             }

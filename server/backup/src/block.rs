@@ -215,9 +215,9 @@ impl Block {
         if rest.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
     }
 
-    /// The block as a restore sends it: without times of expiry, and with the TTLs that `rule` gives. It
-    /// leaves out the expired plain keys, and the `expired_leases` with their keys. Also returns the keys
-    /// that it has left out.
+    /// The block as a restore sends it: without times of expiry, and with the TTLs that `rule` gives, which
+    /// are either the full ones or what is left of them. It leaves out the expired plain keys, and the
+    /// `expired_leases` with their keys. Also returns the keys that it has left out.
     pub fn with_ttls(
         &self,
         rule: TtlRule,
@@ -231,6 +231,8 @@ impl Block {
         for (mut entry, expires_at_ms) in timed {
             let has_expired = match &mut entry {
                 BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } => {
+                    // The rule gives `None` if the key has expired. Otherwise its result replaces the key's
+                    // TTL.
                     rule.ttl_ms(*ttl_ms, expires_at_ms).map(|left_ms| *ttl_ms = left_ms).is_none()
                 }
                 BackupEntry::Lease { collection, lease, .. }
@@ -315,7 +317,7 @@ impl BlockBuilder {
         BlockBuilder { kind, content: Vec::new(), entries: 0 }
     }
 
-    /// Adds a record. Returns the records before it if it starts a new block.
+    /// Adds a record. If that starts a new block, returns the finished one.
     pub(crate) fn push(&mut self, record: &impl Message) -> Result<Option<Block>, FileError> {
         let length = record.encoded_len();
         let length = length + prost::length_delimiter_len(length);
@@ -341,7 +343,7 @@ impl BlockBuilder {
         full
     }
 
-    /// The entries that no block has yet.
+    /// Finishes the current block, unless it is empty.
     pub(crate) fn flush(&mut self) -> Option<Block> {
         let block = (self.entries > 0).then(|| Block::new(self.kind, &self.content));
         self.entries = 0;

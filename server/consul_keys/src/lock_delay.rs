@@ -16,17 +16,20 @@ use store::{CollectionEdit, Key, LeaseId};
 /// The records that one transaction moves to another lease: a few MiB with the longest keys.
 const MOVED_RECORDS_MAX: usize = 64;
 
-/// Whether the lock delay of a key still runs.
+/// Whether the lock delay still runs for a key that has the record `delay`, on `lease`, but no lock.
 pub(crate) async fn is_delayed<B: Backend>(
     backend: &B,
     key: &Key,
     delay: DelayRecord,
     lease: LeaseId,
 ) -> Result<bool, B::Error> {
+    // `false` does not ask for the lease's keys. If the lease has ended, so has the delay.
     let Some(view) = backend.lease(lease, false).await? else { return Ok(false) };
     let ttl_ms = 1000 * delay.ttl_s();
     if view.remaining_ms > ttl_ms {
-        // A new leader has restarted the lease, or the session was ended by other means than Consul's API.
+        // The lease has more time left than the delay lasts: a new leader has restarted it, or the session
+        // was ended by other means than Consul's API. The delay then starts now, on a lease of its own
+        // length.
         restart_delay(backend, &[Kind::Delay.of(key)], delay, lease).await?;
         return Ok(true);
     }
@@ -41,6 +44,7 @@ pub(crate) async fn start_delays<B: Backend>(
     lease: LeaseId,
 ) -> Result<(), B::Error> {
     let Some(mut view) = backend.lease(lease, true).await? else { return Ok(()) };
+    // Any client can attach keys to the lease, so only those that are named like Consul's records move.
     view.keys.retain(|record| Kind::split(record).is_some());
     if !view.keys.is_empty() {
         restart_delay(backend, &view.keys, delay, lease).await?;
@@ -58,12 +62,13 @@ async fn restart_delay<B: Backend>(
     let to = backend.grant(delay.ttl_s()).await?;
     let move_record = |record: &Key| {
         let is_unmoved = equal(record.clone(), CompareOperand::Lease(from.0));
+        // A put without a value changes only the lease.
         branch(is_unmoved, vec![put(record.clone(), None, to)], Vec::new())
     };
     for chunk in records.chunks(MOVED_RECORDS_MAX) {
         let txn = Txn { success: chunk.iter().map(move_record).collect(), ..Txn::default() };
         if backend.edit(CollectionEdit::Txn(txn)).await?.is_none() {
-            // The delay is over already.
+            // The edit gives `None` if the new lease has expired, so the delay is over already.
             break;
         }
     }

@@ -38,7 +38,9 @@ pub fn save(
     while listing.contains(&name.to_string()) || listing.contains(&partial(&name.to_string())) {
         name.time_s += 1;
     }
+    // A node rests during a backup for the sake of its clients, which a command need not do.
     let transfer = Transfer { storage, keys, supervision: &Supervision::without_rests() };
+    // `store` publishes nothing if the backup has a given unwanted digest. None is given here.
     let published = transfer.store(&name.to_string(), &mut content, BYTES_ESTIMATE, None)?;
     Ok((name.to_string(), published.expect("no digest is unwanted").summary))
 }

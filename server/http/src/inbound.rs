@@ -60,6 +60,7 @@ impl SocketState {
         self.is_batch_full.take() || has_paused
     }
 
+    /// Counts a frame into the batch if it fits, and returns whether it does.
     fn admit_frame(&self, is_headers: bool) -> bool {
         let fits = self.batch_frames.get() + if is_headers { CALL_FRAMES } else { 1 } <= BATCH_FRAMES;
         self.batch_frames.update(|frames| frames + usize::from(fits));
@@ -83,6 +84,7 @@ impl SocketState {
 pub(super) struct Inbound {
     stream: ClientStream,
     state: Rc<SocketState>,
+    /// Repairs an invalid `:authority`. `None` once the connection has shown that it needs no repair.
     filter: Option<AuthorityFilter>,
     scanner: FrameScanner,
     /// Output of the filter, or frames of a later batch, that `h2` has not read yet.
@@ -121,7 +123,8 @@ impl Inbound {
         Poll::Ready(Ok(()))
     }
 
-    /// Registers no waker: the loop polls periodically while it holds the end of file back.
+    /// Holds the end of file back until the loop sets `reports_eof`, but reports a reset at once. It
+    /// registers no waker, because the loop polls periodically meanwhile.
     fn poll_eof(&self) -> Poll<io::Result<()>> {
         if self.state.reports_eof.get() {
             return Poll::Ready(Ok(()));
@@ -137,6 +140,8 @@ impl AsyncRead for Inbound {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        // A full batch returns `Pending` without a waker, here and below. The loop polls again after
+        // `next_batch`.
         if this.state.is_batch_full.get() {
             return Poll::Pending;
         }
@@ -157,6 +162,8 @@ impl AsyncRead for Inbound {
             this.state.has_read.set(true);
             this.state.batch_bytes.update(|bytes| bytes + read.len());
             let Some(filter) = &mut this.filter else {
+                // `advance` returns the bytes up to the first frame that the batch refuses. The rest waits in
+                // `unread`.
                 let length = this.scanner.advance(read, |is_headers| this.state.admit_frame(is_headers));
                 this.unread.extend_from_slice(&read[length..]);
                 buffer.set_filled(start + length);
@@ -165,6 +172,7 @@ impl AsyncRead for Inbound {
             if !filter.push(read, &mut this.unread) {
                 this.filter = None;
             }
+            // The filter has taken the bytes, and `h2` gets only its output.
             buffer.set_filled(start);
         }
         let offered = &this.unread[..this.unread.len().min(buffer.remaining())];

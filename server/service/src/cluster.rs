@@ -1,4 +1,8 @@
-//! The administrative calls: status, members, placement, forced recovery and leaving.
+//! The administrative calls: status, members, metric samples, leaving, forced recovery (`salvage`), finishing
+//! an upgrade, and dissolving a ring. Each asks the core, and converts the reply for the API.
+//!
+//! Some fields of the API keep older names: `pieces` are replicas, `intervals` are partitions, `lineage` is
+//! the recovery epoch, and a member's `end` is its position on the hash ring.
 
 use super::Api;
 use super::error::{closed, failure, unexpected};
@@ -132,6 +136,7 @@ fn member(m: &MemberView, own: &NodeStatus) -> v1::Member {
         is_self: m.info.node == own.node,
         kind: i32::from(kind(m.info.node.id)),
         version: m.version.clone().unwrap_or_default(),
+        // The API defines this field as always false.
         is_old: false,
         is_absent: m.is_absent,
         zone: m.info.profile.as_ref().and_then(|p| p.zone.as_ref()).map(Zone::to_string).unwrap_or_default(),
@@ -209,12 +214,14 @@ impl Api {
         let s = self.node_status().await?;
         let reply = self.call_core(Request::Members).await?;
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
+        // Both results are cached. `Duration::ZERO` grants them no time beyond their usual expiry.
         let quotas = self.full_quotas.finding(&self.handle, &s, Duration::ZERO).await;
         let findings = findings::all(self, &s, &members, quotas);
         let largest = self.largest(&s, &members, Duration::ZERO).await;
         Ok(v1::StatusResponse { largest, ..self.status_with(&s, findings).await })
     }
 
+    /// The status with these findings, and with `largest` left empty.
     pub(crate) async fn status_with(&self, s: &NodeStatus, findings: Vec<Finding>) -> v1::StatusResponse {
         let missing = availability::missing_members(&self.handle, s).await;
         let catalog = self.catalog.last_known();
@@ -251,6 +258,7 @@ impl Api {
             certificates: own_certificates(&self.info),
             secrets: self.administration.member_reports.secrets(&self.info),
             last_backup_age_seconds: self.last_backup_age_s(s).await,
+            // It is an upper bound, so it is rounded up.
             unsaved_seconds: self.administration.backups.unsaved().map(|age| age.as_secs() + 1),
             backup_continuous: self.is_backup_continuous(),
             standby: self.standby_status(s),
@@ -261,7 +269,7 @@ impl Api {
     }
 
     /// The API with which to look up where keys are. Routing and listing keys need that, so a caller who may
-    /// read any key gets the node's permissions for it.
+    /// read at least one key gets the node's own permissions (`Caller::default()`) for it.
     pub(crate) fn for_placement(&self) -> Api {
         if self.handle.caller().may_read_some_keys() {
             self.on_behalf_of(Caller::default())
@@ -288,7 +296,8 @@ impl Api {
         Ok(members)
     }
 
-    /// This node's samples and transactions after a timestamp of its clock.
+    /// This node's metric samples and transactions after a timestamp of its clock. The response also has what
+    /// the other members report about this node, such as its certificates and problems.
     pub async fn history(&self, after_ms: u64) -> Result<HistoryResponse, ApiError> {
         let me = node(self.node_status().await?.node);
         let samples = self.info.history.samples_after(&me.id, after_ms);
@@ -315,6 +324,7 @@ impl Api {
 
     /// Forces the recovery of partitions without a quorum, or only reports what that would do.
     pub async fn salvage(&self, is_dry_run: bool) -> Result<v1::SalvageResponse, ApiError> {
+        // This is asked first, because the recovery gives that partition a quorum again.
         let is_ring_collection_lost = self.on_behalf_of(Caller::default()).is_ring_collection_lost().await;
         let reply = self.call_core(Request::ForceRecovery { is_dry_run }).await?;
         let Reply::Recovered(r) = reply else {

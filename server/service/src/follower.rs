@@ -1,10 +1,11 @@
 //! Keeps this node's copy of one collection up to date.
 //!
-//! One task loads the collection and then follows its changes. Another makes a linearizable read of the
-//! collection's revision at short intervals. Once the copy has reached that revision, it is known to have
-//! been current when the read began, which gives its age. If there is no quorum to load from, the first copy
-//! and its age come from a stale read of any replica, which is the *seed*. That age is unknown if the replica
-//! was read from disk and has not reached a quorum since.
+//! One task loads the collection and then follows its changes. Another *confirms* the copy: it makes a
+//! linearizable read of the collection's revision at short intervals. Once the copy has reached that
+//! revision, it is known to have been current when the read began, which gives its age. If there is no quorum
+//! to load from, the first copy and its age come from a stale read of any replica. That copy is the *seed*
+//! here, which is unrelated to join addresses. Its age is unknown if the replica was read from disk and has
+//! not reached a quorum since.
 //!
 //! Invariants:
 //! 1. The copy is the collection at one revision, and has every change that was acknowledged more than its
@@ -57,7 +58,7 @@ pub(crate) trait Contents: Clone {
 
     fn new(revision: u64) -> Self;
     fn revision(&self) -> u64;
-    /// Whether every key fitted. If not, the collection is loaded again from time to time.
+    /// Whether every key has fitted into the copy's limits. If not, it is loaded again from time to time.
     fn is_complete(&self) -> bool;
     /// Called when a copy has been loaded that is not complete.
     fn warn_incomplete() {}
@@ -134,7 +135,8 @@ impl<C: Contents> Follower<C> {
         self.contents.subscribe()
     }
 
-    /// The collection's revision at its leader. Metrics count this read as a probe.
+    /// The collection's revision at its leader. It reads `PROBE_KEY`, by which metrics tell it from a
+    /// client's read.
     pub(crate) async fn latest_revision(&self) -> Result<u64, CollectionError> {
         let probe = RangeQuery {
             projection: Projection::Count,
@@ -201,17 +203,22 @@ impl<C: Contents> Follower<C> {
                 Some(confirmed) = reads.next() => confirmed,
             };
             match confirmed {
+                // The node has stopped.
                 Ok(Err(CollectionError::Closed(_))) => return,
                 Ok(Err(CollectionError::Failure(
                     Failure::NotReady { phase: Phase::Left } | Failure::Closed(_),
                 ))) => {
+                    // Without an age, the copy is no longer offered (invariant 3).
                     *self.freshness.lock() = Freshness::default();
                 }
+                // After any other failure or a timeout, the copy just grows older.
                 Ok(_) | Err(_) => {}
             }
         }
     }
 
+    /// Loads the collection and follows it. It starts over when `follow` gives up, or `confirm` discards the
+    /// copy.
     async fn replicate(&self) {
         loop {
             match self.load().await {
@@ -230,7 +237,8 @@ impl<C: Contents> Follower<C> {
         }
     }
 
-    /// Until there is a copy, tries to take one from any replica.
+    /// Until there is a copy, tries to take one of any age from any replica. It never returns, because that
+    /// would end `run`.
     async fn seed(&self) -> ! {
         let range = RangeQuery { limit: SEED_KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
         let started = Instant::now();
@@ -285,6 +293,7 @@ impl<C: Contents> Follower<C> {
     async fn follow(&self, mut after: u64) {
         let loaded_at = Instant::now();
         loop {
+            // This is a long poll. `false` leaves out the keys' previous values.
             let batch = match self.collections.changes(&self.name, after, false).await {
                 Ok(batch) => batch,
                 Err(CollectionError::Store(StoreError::Compacted(_))) => return,

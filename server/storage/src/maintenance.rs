@@ -51,10 +51,13 @@ struct State {
     synced: (u64, u64),
     /// The newest segment in which the scrubber has found damage, until it is deleted.
     damaged_segment: Option<u64>,
+    /// Whether the scrubber has found damage in the directory's file `identity`, which is no segment.
     is_identity_damaged: bool,
 }
 
 impl State {
+    /// The needed segments begin with the oldest sealed one that is not obsolete, or else with the active
+    /// one.
     fn is_needed(&self, number: u64) -> bool {
         let oldest = self.sealed.iter().find(|segment| segment.last_batch >= self.retain_from);
         number >= oldest.map_or(self.synced.0, |segment| segment.number)
@@ -82,7 +85,8 @@ impl Maintenance {
         !state.is_poisoned && (!state.has_spare || state.oldest_obsolete().is_some())
     }
 
-    /// Does the work that is due. Every error except [`Error::Full`] poisons the log.
+    /// Does the work that is due. Every error except [`Error::Full`] *poisons* the log, so that all later
+    /// writes fail.
     pub fn run(&self) -> Result<(), Error> {
         let _running = self.0.running.lock();
         self.check_not_poisoned()?;
@@ -156,6 +160,7 @@ impl Maintenance {
         state.is_identity_damaged || state.damaged_segment.is_some()
     }
 
+    /// Records damage in a segment, unless that segment is obsolete and so needs no repair.
     pub(crate) fn mark_damaged(&self, number: u64) {
         let mut state = self.0.state.lock();
         if state.is_needed(number) {
@@ -167,7 +172,8 @@ impl Maintenance {
         self.0.state.lock().damaged_segment
     }
 
-    /// The last batch of the sealed segments up to the newest damaged one.
+    /// The last batch of the sealed segments up to the newest damaged one. Once `retain_from` has passed it,
+    /// those segments are deleted with their damage. `None` without damage, or without such a segment.
     pub(crate) fn last_damaged_batch(&self) -> Option<u64> {
         let state = self.0.state.lock();
         state.sealed.iter().rfind(|s| Some(s.number) <= state.damaged_segment).map(|s| s.last_batch)

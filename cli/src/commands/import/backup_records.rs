@@ -1,5 +1,6 @@
 //! Turns the keys of a backup into records to import. It takes one *key space*, which here is either the
-//! plain keys or one collection.
+//! plain keys or one collection. For `--delete`, it also collects the backup's *coverage*: the set of its
+//! selected keys, which proves that other keys did not exist.
 //!
 //! Invariants:
 //! 1. A key with a lease is left out, so an import revives no lock, session or registration.
@@ -28,8 +29,9 @@ pub(super) struct BackupRecords<'a> {
     selection: &'a Selection,
     /// The unread entries of a block, with their times of expiry.
     block: std::vec::IntoIter<(BackupEntry, Option<u64>)>,
-    /// The selected keys that were left out because they have a lease, and because they have expired.
+    /// The number of selected keys that were left out because they have a lease.
     leased: u64,
+    /// The number that were left out because they have expired.
     pub(super) expired: u64,
     /// Whether any key so far gets its full TTL, instead of what is left of it.
     restarts_ttls: bool,
@@ -44,13 +46,15 @@ pub(super) struct BackupRecords<'a> {
 }
 
 impl<'a> BackupRecords<'a> {
-    /// Without a collection, it reads the plain keys, or the only collection of a backup that has one.
+    /// Opens a backup to read `collection`, or the plain keys for `None`. A backup of a single collection is
+    /// always read as that collection.
     pub(super) fn open(
         input: &'a mut dyn Read,
         collection: Option<String>,
         selection: &'a Selection,
         accepts_partial: bool,
     ) -> Result<BackupRecords<'a>, FileError> {
+        // The name is that of the collection for the keys of an etcd snapshot, which a backup does not need.
         let reader = Reader::open(input, "")?;
         partial::check_whole(reader.header(), accepts_partial)?;
         let collection = reader.header().and_then(|header| header.collection.clone()).or(collection);
@@ -112,6 +116,8 @@ impl<'a> BackupRecords<'a> {
         }
     }
 
+    /// The record for an entry, or `None` if it is not imported. It also notes what the warnings and the
+    /// coverage need.
     fn select(&mut self, entry: BackupEntry, expires_at_ms: Option<u64>) -> Option<Record> {
         let (collection, key, value, ttl_ms, lease) = match entry {
             BackupEntry::Key { key, value, ttl_ms, .. } => (None, key, value, ttl_ms, LeaseId::NONE),
@@ -136,6 +142,7 @@ impl<'a> BackupRecords<'a> {
             None => None,
         };
         if let Some(covered) = &mut self.covered {
+            // Only the key matters here, and not its version.
             covered.add(&key, 0);
         }
         self.leased += u64::from(lease != LeaseId::NONE);

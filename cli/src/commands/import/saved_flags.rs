@@ -1,4 +1,7 @@
-//! Consul's flags in a backup or an export, where they are records of their own.
+//! Consul's flags in a backup or an export. Consul gives each key a number, its *flags*. The collection
+//! stores a Consul key as several keys, which are several records of the file: its `Value`, a `Meta` record
+//! with the flags, and a `Lock` and a `Delay` while it is locked. An import attaches the flags to the record
+//! of the value.
 //!
 //! Invariant: flags are imported exactly if their key is. The records are in no order, so the first pass over
 //! the file collects them.
@@ -28,6 +31,7 @@ impl SavedFlags {
         }
     }
 
+    /// The Consul key to which a record belongs, and the record's kind. `None` for any other record.
     fn split(&self, record: &Record) -> Option<(Key, Kind)> {
         record.collection.as_ref().filter(|name| **name == self.collection)?;
         Kind::split(&Key::new(&record.key)).filter(|(key, _)| is_valid_key(key.as_bytes()))
@@ -46,8 +50,9 @@ impl SavedFlags {
         }
     }
 
-    /// Gives a key's record its flags, and returns `None` for the record that held them. A text file without
-    /// any record of flags says nothing about them, so its keys keep the flags that they have in the ring.
+    /// Takes a record of the second pass. A value gets its flags, and a `Meta` record is dropped (`None`). An
+    /// export without any `Meta` record says nothing about flags, so its keys keep those that they have in
+    /// the ring. In a backup, a missing one means 0.
     pub(super) fn apply(&self, record: Record) -> Option<Record> {
         let knows_flags = self.is_backup || !self.flags.is_empty();
         match self.split(&record).filter(|(key, _)| knows_flags && !self.locked.contains(key)) {

@@ -17,7 +17,8 @@ pub(super) struct Begun {
     first_version: u64,
 }
 
-/// Adds to an error that the restore has begun.
+/// Adds to an error that the restore has begun. If another restore has taken over, the error stays as it is,
+/// because this one is not to be run again.
 fn unfinished(report: Diagnostic) -> Diagnostic {
     if report.code == errors::RESTORE_SUPERSEDED {
         return report;
@@ -48,6 +49,7 @@ impl Job<'_> {
         self.complete_ring(self.begin_ring().await?).await
     }
 
+    /// Closes the ring. The versions of later writes start above all those of the backup's ring.
     pub(super) async fn begin_ring(&self) -> Result<Begun, Diagnostic> {
         let ((key_bytes_max, value_bytes_max), first_version) =
             (self.sizes_max(), self.version_above_source());
@@ -69,6 +71,7 @@ impl Job<'_> {
 
     /// A restore keeps the ring's number of copies, so it says if the source had more.
     async fn compare_copies(&self, output: &mut Output) {
+        // A header that does not record the number has 0.
         let source = self.summary.header.as_ref().map(|header| header.replicas).filter(|count| *count > 0);
         // The user may lack the permission for the status.
         let own = self.client.status().await.ok().map(|status| status.replication_factor);
@@ -85,6 +88,7 @@ impl Job<'_> {
         });
     }
 
+    /// Loads the file's entries, its index definitions and history rules, and its users, and opens the ring.
     pub(super) async fn complete_ring(&self, begun: Begun) -> Result<Output, Diagnostic> {
         let v1::BeginRestoreResponse { restore, is_loaded, is_awaited } = begun.response;
         let mut expired = 0;
@@ -97,9 +101,12 @@ impl Job<'_> {
                     move |part: backup::Block| v1::LoadBlockRequest { restore, block: part.bytes().clone() };
                 async move { pace.send(block, |part| client.load_block(request(part))).await }
             };
+            // `None` selects all blocks, and not those of one collection. The result counts the expired keys.
             expired = self.load(None, send).await.map_err(unfinished)?;
         }
         self.restore_definitions().await.map_err(unfinished)?;
+        // The clients of a ring that awaits a restore are waiting already, so their users are loaded before
+        // it opens. Otherwise the users follow at the end.
         let early_users =
             if is_awaited { self.load_awaited_users().await.map_err(unfinished)? } else { None };
         let finish = || self.client.finish_restore(v1::FinishRestoreRequest { restore });

@@ -12,8 +12,9 @@ use serde_json::{Value as Json, json};
 /// Prints events until their limit is reached or the reader has gone.
 pub(super) struct Printer {
     format: Format,
-    /// It also becomes 0 when the reader closes the pipe.
+    /// How many events are still to be printed: `u64::MAX` without a limit, and 0 once the pipe is closed.
     pub(super) events_left: u64,
+    /// False once the reader of standard output has closed the pipe.
     pub(super) has_reader: bool,
 }
 
@@ -29,7 +30,8 @@ impl Printer {
         Ok(Printer { format, events_left: events_max.unwrap_or(u64::MAX), has_reader: true })
     }
 
-    /// Each event is a version, a key and its value. As JSON, all of them are one line.
+    /// Prints events, each a version, a key and its value, or `None` for a deletion. In the JSON format it
+    /// prints `json` instead, as one line for all of them.
     pub(super) fn print(
         &mut self,
         events: &[(u64, &str, Option<&Value>)],
@@ -42,7 +44,7 @@ impl Printer {
         self.print_lines(lines, json)
     }
 
-    /// The key of a collection follows the collection's name.
+    /// Prints events that may be of plain keys or of collections. A collection's name precedes its key.
     pub(super) fn print_changes(
         &mut self,
         events: &[ChangeEvent],
@@ -52,6 +54,7 @@ impl Printer {
         let lines = events.iter().map(|event| {
             let (collection, key) = (key_line(&event.collection), key_line(&event.key));
             let (verb, name) = match event.action {
+                // The watcher has to drop all keys of the collection. Those that it has now follow as puts.
                 ChangeAction::Clear => {
                     let reason = match event.cause {
                         ChangeCause::Gap => "gap",
@@ -92,6 +95,8 @@ impl Printer {
         self.print(&events, || json!({ "revision": revision, "events": items.iter().copied().map(event_json).collect::<Vec<_>>() }))
     }
 
+    /// Prints changes of plain keys. A deletion has no version, and shows 0. A later watch can resume at
+    /// `position`.
     pub(super) fn print_keys(
         &mut self,
         changes: &KeyChanges,

@@ -2,6 +2,9 @@
 //!
 //! The header is the first row with the columns `key` and `value`. Lines before it are *titles*, and are
 //! skipped. The delimiter is not known yet, so each line is parsed with every delimiter.
+//!
+//! An export *marks* its start and its end, so that an import notices a file that was cut short (`bounds`).
+//! The mark is a pair of quotes around the cell `type`, in the header and in the last row.
 
 use super::super::bounds::{Bounds, RING_FIELD};
 use super::super::json::{BEFORE_JSON_FIX, starts_like_json};
@@ -35,9 +38,11 @@ fn column_name(cell: &Cell) -> String {
 /// The meaning of a file's cells.
 pub(super) struct Header {
     pub(super) dialect: Dialect,
+    /// The name of each of the file's columns, as `column_name` spells it.
     names: Vec<String>,
     /// The first columns that are not imported, as the file spells them.
     ignored: Vec<String>,
+    /// Whether the header's own cells `key` and `type` are in quotes.
     is_key_quoted: bool,
     is_type_quoted: bool,
     /// The index of each of [`COLUMNS`] in a row.
@@ -105,6 +110,7 @@ impl Header {
         Some(Header { dialect, names, ignored, is_key_quoted, is_type_quoted, indexes })
     }
 
+    /// Refuses an unknown column that seems meant as a known one, because its data would be lost.
     fn check_names(&self, line: u64) -> Result<(), ReadError> {
         for name in self.names.iter().filter(|name| !COLUMNS.contains(&name.as_str())) {
             if let Some(fix) = super::misnamed::fix(name, &self.names) {
@@ -134,13 +140,13 @@ impl Header {
         self.indexes[..EXPIRES_AT].iter().all(Option::is_some)
     }
 
-    /// Whether it has the mark with which an export begins.
+    /// Whether it has the mark with which an export begins. If `key` is quoted too, the quotes are no mark.
     pub(super) fn starts_export(&self) -> bool {
         self.is_export() && self.is_type_quoted && !self.is_key_quoted
     }
 
-    /// Notes a row's ring in `bounds`, and its mark: a quoted type, which ends an export in a record, and
-    /// begins one in a repeated header. Returns whether the row has that mark.
+    /// Notes in `bounds` the ring that a row names, and counts its mark. A marked record ends an export, and
+    /// a marked repetition of the header begins the next. Returns whether the row is marked.
     pub(super) fn observe(&self, cells: &[Cell], is_record: bool, bounds: &mut Bounds) -> bool {
         if is_record && bounds.ring.is_none() {
             let ring =
@@ -148,7 +154,8 @@ impl Header {
             bounds.observe_ring(ring.map(|cell| cell.text.as_str()));
         }
         let selected = self.select(cells);
-        // A row that lacks its last cells may have been cut off, so it does not count as the end.
+        // A row that lacks its last cells may have been cut off, so it does not count as the end. That
+        // includes a row with a TTL that stops at an empty `expires_at`.
         let is_filled = |column: usize| selected[column].is_some_and(|cell| !cell.text.is_empty());
         let lacks_expiry = self.indexes[EXPIRES_AT].is_some_and(|index| {
             cells.len() <= index || (cells.len() == index + 1 && is_filled(TTL) && !is_filled(EXPIRES_AT))
@@ -170,6 +177,7 @@ impl Header {
     /// or does not fit.
     pub(super) fn is_record(&self, line: u64, cells: &[Cell]) -> Result<bool, ReadError> {
         let [key, value, ..] = self.select(cells);
+        // A blank row is a record only if its key is quoted. A key of unquoted spaces is ambiguous.
         if cells.iter().all(|cell| cell.text.trim().is_empty()) {
             match key.filter(|_| value.is_some()) {
                 Some(key) if key.is_quoted => {}

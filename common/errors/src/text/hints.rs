@@ -24,7 +24,7 @@ pub fn look_alike_hint(text: &str, at: usize) -> String {
     format!("; found {found}, which is not an ASCII quote, space, letter or digit")
 }
 
-/// The common mistake with which the text at a syntax error of JSON starts.
+/// Names the common mistake with which `rest` starts, which is a JSON text from its syntax error on.
 pub fn json_mistake(rest: &str) -> Option<&'static str> {
     let known = NOT_JSON.iter().find(|(starts, _)| starts.iter().any(|start| rest.starts_with(start)));
     known.map(|(_, mistake)| *mistake)
@@ -42,7 +42,9 @@ pub fn toml_cause(text: &str, span: Option<Range<usize>>, message: &str) -> Stri
         Some(at) => look_alike_hint(line, at),
         None => look_alike_hint(text, before.len()),
     };
-    // For an unquoted value such as `10.2.1.3:8000`, the parser's own message is about a malformed number.
+    // For an unquoted value such as `10.2.1.3:8000`, the parser's own message is about a malformed number. It
+    // is replaced if there is no other hint, the error lies after the key, and the value has no quotes and
+    // starts like a word, an address or a path.
     let is_bare = |value: &str| {
         value.trim_start().starts_with(|c: char| c.is_ascii_alphanumeric() || "/.~:".contains(c))
     };

@@ -77,12 +77,13 @@ impl Coordinator {
             self.call.locks_decider |= keys.iter().all(|planned| planned.access == Access::Read);
         }
         for planned in keys {
-            // The client's log gets an entry without a value for each key that it lacks.
+            // `self.log` is the transaction log. It gets an entry without a value for each key that it lacks.
             self.log.add_unread(&planned.key);
             by_partition.entry(self.partition(&planned.key)).or_default().push(planned);
         }
         let participant = |(id, keys)| Participant { id, keys, may_hold_locks: false, evaluation: None };
         self.participants = by_partition.into_iter().map(participant).collect();
+        // The transaction has listed plain keys, and its commit has to check those ranges too.
         if self.log.has_ranges() {
             self.plan_for_ranges();
         }
@@ -90,8 +91,8 @@ impl Coordinator {
     }
 
     /// The key whose partition decides, given the sorted keys that may be written. It prefers a key of the
-    /// client's log, because only those have a read point: first a written one, then any. Otherwise it is the
-    /// first written key.
+    /// transaction log, because only those have a read point: first a written one, then any. Otherwise it is
+    /// the first written key.
     pub(super) fn deciding_key<'a, W>(&'a self, writes: impl Fn() -> W) -> Option<&'a Key>
     where
         W: Iterator<Item = &'a Key>,
@@ -105,7 +106,7 @@ impl Coordinator {
 
     /// What the transaction does with each of its keys, sorted by key: read it, write a known value, have the
     /// partition compute the new value (`Update`), or lock it so that the coordinator can compute that
-    /// (`Reserve`).
+    /// (`Reserve`, which is unrelated to the reservations after a conflict).
     fn key_accesses(&self) -> Vec<KeyAccess> {
         let logged = self.log.entries.iter().map(|(key, entry)| {
             let access = self.log.access(key);
@@ -120,6 +121,7 @@ impl Coordinator {
         for step in &self.call.request.steps {
             let planned = keys.entry(&step.key).or_insert_with(|| KeyAccess {
                 key: step.key.clone(),
+                // No earlier call has read the key, so the commit requires no particular version.
                 seen: ObservedState::Any,
                 access: Access::Read,
                 wants_value: false,

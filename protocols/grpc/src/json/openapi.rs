@@ -139,7 +139,7 @@ fn error_schema() -> Json {
     json!({ "type": "object", "required": ["error"], "properties": { "error": error } })
 }
 
-/// The schemas of the messages that the methods use.
+/// The schemas of the messages that the methods use, by name, and the comments of the `.proto` files.
 struct Schemas {
     named: Map<String, Json>,
     /// By the name of a file, and the path of a declaration in it.
@@ -190,7 +190,7 @@ impl Schemas {
     fn message(&mut self, message: &MessageDescriptor) -> Json {
         let name = message.full_name().trim_start_matches("kvnode.v1.");
         if !self.named.contains_key(name) {
-            // A message may contain itself.
+            // A message may contain itself, so a placeholder ends the recursion.
             self.named.insert(name.to_owned(), Json::Null);
             let schema = if name == "Value" { json!({ "description": VALUE }) } else { self.object(message) };
             self.named.insert(name.to_owned(), schema);
@@ -201,6 +201,8 @@ impl Schemas {
     fn object(&mut self, message: &MessageDescriptor) -> Json {
         let mut properties: Map<String, Json> =
             message.fields().map(|field| (field.name().to_owned(), self.field(&field))).collect();
+        // The JSON of some messages has members that their descriptors lack. Computing those members for an
+        // empty message shows their names, and whether each is a map or a string.
         let extension = OPTIONS.extended_messages.iter().find(|(name, _)| *name == message.full_name());
         for (name, example) in extension.map(|(_, members)| members(&[])).unwrap_or_default() {
             let map = json!({ "type": "object", "additionalProperties": { "type": "string" } });
@@ -234,6 +236,8 @@ impl Schemas {
         schema
     }
 
+    /// The schema of one value of a type. An unsigned number of 32 bits needs the format `int64`, which is
+    /// signed.
     fn single(&mut self, kind: &Kind) -> Json {
         let (name, format) = match kind {
             Kind::Message(message) => return self.message(message),

@@ -2,7 +2,12 @@
 //!
 //! Concurrency control is optimistic: nothing is locked before the commit. An operation sees earlier writes
 //! of its transaction. A key that was only read is read again; if it has changed, the client gets the current
-//! value and the transaction can no longer commit.
+//! value and the key's entry in the log is marked as *failed*. So is the entry of an edit or a partial read
+//! that does not succeed. A log with a failed entry can no longer commit.
+//!
+//! An *edit* here is any operation that writes. `AddDelOnList` and `AddOnNumber` hold `None` if the client's
+//! parameter has the wrong type. A key's *present* value is the transaction's own write, or else the stored
+//! one.
 //!
 //! Source: `docs/reference/scalaris.md`; Scalaris, `src/transactions/rdht_tx*.erl`.
 
@@ -75,7 +80,8 @@ pub fn single<'a>(log: &Log, requests: &'a [Request]) -> Option<(&'a str, &'a Op
     }
 }
 
-/// The outcomes for a list with a misplaced commit. Marks every key as failed, without reading the store.
+/// The outcomes for a list with a misplaced commit. Nothing is executed, so reads find nothing and edits
+/// report success. But the commit aborts, and every key is marked as failed.
 pub fn refuse(log: &mut Log, requests: &[Request]) -> Vec<Outcome> {
     let outcomes = requests.iter().map(|r| match r {
         Request::Operation(key, operation) => {
@@ -129,6 +135,7 @@ fn record_reads(log: &mut Log, reads: &mut BTreeMap<String, Read>) -> BTreeMap<S
             Read::State { value, version } => {
                 let seen = Entry { version, exists: value.is_some(), ..Entry::default() };
                 let e = log.entries.entry(key.clone()).or_insert_with(|| seen.clone());
+                // The versions of a key that is missing both times are not compared.
                 let is_same = e.exists == seen.exists && (e.version == version || !e.exists);
                 if !is_same {
                     *e = Entry { is_failed: true, ..seen };
@@ -276,6 +283,8 @@ pub(super) fn evaluate(
         if is_text_edited(edit, v) { lists::characters(v.as_str().unwrap_or_default()) } else { v.clone() }
     });
     equality
+        // `resolve` rewrites the compared values into the forms in which they are stored. The change has no
+        // condition on the version, so the record's 0 is unused.
         .resolve(change, value.as_ref())
         .into_safe_update()
         .apply(&Record { version: 0, value }, value_bytes_max)

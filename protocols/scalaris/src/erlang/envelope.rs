@@ -85,6 +85,8 @@ impl Envelope {
 /// The two fields of an `Envelope`, without the call's offset.
 type Parsed = Option<(Option<Vec<u8>>, Option<Responder>)>;
 
+/// Parses a message to a named process, which is `{From, Request}` or `{'$gen_call', {From, Tag}, Request}`.
+/// It leaves `payload` behind the atom with which the request begins.
 fn registered_send(process: &str, payload: &mut Reader<'_>) -> Parsed {
     payload.enter_tuple()?;
     let first = payload.term()?;
@@ -109,6 +111,9 @@ fn registered_send(process: &str, payload: &mut Reader<'_>) -> Parsed {
     }
 }
 
+/// Parses a request to spawn `function`, which is acknowledged at once with `{SPAWN_REPLY, Id, From, Flags,
+/// Pid}`. No process is started: the pid is made up, and a call's result is later sent as its exit. Other
+/// functions than `erpc`'s get `notsup` in place of the pid.
 fn spawn_request(
     id: Term<'_>,
     from: Term<'_>,
@@ -125,6 +130,7 @@ fn spawn_request(
             let (mut head, pid) = (begin(), node.next_pid());
             reply.integer(MONITORED).raw(&pid);
             head.tuple(5).integer(MONITOR_P_EXIT).raw(&pid).raw(from.as_bytes()).raw(id.as_bytes());
+            // The first argument is the reference by which the caller recognises the result.
             Some(Responder { head, style: Style::Exit(payload.term()?.as_bytes().to_vec()) })
         }
         ("erpc", "execute_cast") => {
@@ -178,12 +184,14 @@ impl Responder {
     }
 }
 
+/// Starts a frame, with room for the length that `finish` fills in.
 fn begin() -> Writer {
     let mut frame = Writer(Vec::with_capacity(RESPONSE_BYTES));
     frame.raw(&[0; LENGTH_BYTES]).raw(&[PASS_THROUGH, VERSION]);
     frame
 }
 
+/// Starts a message to `pid`. The empty atom is a field that the protocol does not use.
 fn send_to(pid: Term<'_>) -> Writer {
     let mut frame = begin();
     frame.tuple(3).integer(SEND).atom("").raw(pid.as_bytes()).raw(&[VERSION]);

@@ -1,4 +1,8 @@
 //! Which of the core's requests the audit log records, and what their replies mean.
+//!
+//! An `Entry` is the action and the target of one line of that log. A read of many keys is recorded before it
+//! runs, as `Outcome::Allowed` (`listing`). A change or an administrative action is recorded with its outcome
+//! (`describe`), in which `Applied` has the new version or revision if there is one. Other reads get no line.
 
 use super::entry::{Entry, Outcome, Target};
 use super::revisions::new_revision;
@@ -13,6 +17,7 @@ use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, Put, RangeEnd, Txn, TxnOpResult, TxnResult};
 use store::{Change, CollectionEdit, Key, Value};
 
+/// Writes one line.
 type Record<'r> = &'r mut dyn FnMut(Entry<'_>, Outcome);
 
 /// The entry for a read of many keys, which is all that a node sees of an export.
@@ -43,6 +48,7 @@ fn scan_listing(scan: &Scan) -> Option<Entry<'_>> {
     }
 }
 
+/// The entry for reading a span. `None` if the span is a single key.
 fn range_listing<'a>(collection: Option<&'a Key>, span: &'a KeyRange) -> Option<Entry<'a>> {
     let target = target_of(span);
     matches!(target, Target::Range(_)).then_some(Entry { action: "list", collection, target })
@@ -148,6 +154,8 @@ fn of_key<'a>(action: &'static str, collection: Option<&'a Key>, key: &'a Key) -
     Entry { action, collection, target: Target::Key(key.as_bytes()) }
 }
 
+/// Only a put into the ring's own collection carries its value, from which the line shows the permissions of
+/// a user or role.
 fn of_put<'a>(collection: &'a Key, put: &'a Put) -> Entry<'a> {
     let (key, value) = (put.key.as_bytes(), put.value.as_ref().filter(|_| collection.is_ring_collection()));
     let target =
@@ -161,9 +169,11 @@ fn action_of(change: &Change) -> &'static str {
 
 /// Reports the last write of each key of a commit. The writes of earlier calls are in the transaction's log.
 fn describe_commit(transaction: &TxRequest, reply: Option<&Reply>, outcome: Outcome, record: Record<'_>) {
+    // A call that does not commit changes nothing.
     if !transaction.commit {
         return;
     }
+    // `write` is `None` for a key that was only read, and `Some(None)` for a deletion.
     let logged = transaction.log.entries.iter().filter_map(|(key, entry)| {
         Some((key, if entry.write.as_ref()?.is_some() { "put" } else { "delete" }))
     });

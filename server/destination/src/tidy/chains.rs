@@ -1,4 +1,9 @@
-//! Deletes the deltas of old chains, and those whose base is gone.
+//! Deletes the deltas of old chains, and those whose base is gone. A chain is named by the sequence number of
+//! its base.
+//!
+//! The retention keeps the deltas of the last day, its *window*. It also keeps some older chains with a
+//! *loss*, in which the ring shrank by more than a quarter, because that may have been a mistake. A *mark* is
+//! an empty file that records such a loss, so that later runs need not list the chain again.
 //!
 //! Invariants:
 //! 1. The deltas of a chain are deleted with the newest first, so an interruption leaves a shorter chain that
@@ -16,11 +21,13 @@ use core::cell::Cell;
 use errors::Diagnostic;
 use ring::RingId;
 
-/// An attempt turns to no further chain once it has deleted so many deltas, which is twice what a chain can
-/// have.
+/// One run of `thin_out` turns to no further chain once it has deleted this many deltas, which is twice what
+/// a chain can have.
 const DELETIONS_MAX: usize = 20_000;
 
-/// Goes through the chains before the window of the retention. It adds the losses that it finds to `marks`.
+/// Deletes the chains from that of the delta `oldest` up to the window, except those that the retention
+/// keeps. `all` are the published full backups with their sizes. The losses that it finds and keeps are added
+/// to `marks`.
 pub(super) fn thin_out(
     transfer: Transfer<'_>,
     oldest: DeltaName,
@@ -30,7 +37,8 @@ pub(super) fn thin_out(
     let (storage, ring, mut plan) = (transfer.storage, oldest.ring, retention::plan(all, marks));
     let (window_start, deletions) = (plan.window_start, Cell::new(0));
     let (mut next, mut listed) = (Some(oldest), Ok(()));
-    // Yields the sequence number of each chain, with the first delta of the next.
+    // Yields the sequence number of each chain, with the first delta of the next. If a listing fails, it ends
+    // and leaves the error in `listed`.
     let chains = core::iter::from_fn(|| {
         let sequence = next?.sequence;
         if sequence >= window_start || deletions.get() >= DELETIONS_MAX {
@@ -51,7 +59,8 @@ pub(super) fn thin_out(
             return Ok(());
         }
         let chain = deltas::of_chain(storage, ring, sequence)?;
-        // A chain goes on past full backups that are no bases, and may so reach into the window.
+        // A chain goes on past full backups that are no bases, and may so reach into the window. A delta's
+        // `attempt` is the sequence number of the latest full backup that was attempted before it.
         if chain.published.last().is_some_and(|last| last.name.attempt >= window_start) {
             return Ok(());
         }
@@ -76,7 +85,8 @@ pub(super) fn thin_out(
     deleted.and(listed)
 }
 
-/// The deltas of a base that is never deleted stay with it.
+/// Whether the chain's base cannot be decrypted, or does not hold the ring of its name. Such a base is never
+/// deleted, and its deltas stay with it.
 fn is_spared(
     transfer: Transfer<'_>,
     all: &[(BackupName, u64)],
@@ -102,6 +112,7 @@ fn delete(transfer: Transfer<'_>, chain: &ListedChain) -> Result<(), Diagnostic>
         if files.bytes.is_some() {
             storage.delete(&name)?;
         }
+        // `NAME.partial` shows that an upload was begun, which may have left parts behind.
         if files.has_marker {
             storage.discard(&name)?;
         }

@@ -1,5 +1,6 @@
-//! The table of everything that the budget bounds. A test generates its part of `docs/reference/limits.md`
-//! from it.
+//! The tables of everything that a node's budget bounds: memory by its `Class`, and concurrent `Work` by its
+//! number of *slots*, each of which lets one piece of that work run. A test generates its part of
+//! `docs/reference/limits.md` from them.
 
 use errors::{Code, Diagnostic, REQUEST_MEMORY_EXHAUSTED, RESPONSE_MEMORY_EXHAUSTED};
 use std::sync::LazyLock;
@@ -30,7 +31,8 @@ pub(super) struct ClassRow {
     pub(super) name: &'static str,
     /// A grant of up to this size is not counted, because the number of calls is bounded.
     pub(super) free_bytes: usize,
-    /// The code and the message of a refusal. The node's own classes have none.
+    /// The code of a refusal, and the words that follow "not enough memory". The classes that only the node
+    /// itself uses have none, because its account is never refused.
     pub(super) refusal: Option<(&'static Code, &'static str)>,
 }
 
@@ -116,8 +118,9 @@ pub enum Work {
 
 pub(super) struct WorkRow {
     pub(super) name: &'static str,
+    /// The most slots that one tenant has at once.
     pub(super) tenant_slots: usize,
-    /// Half of them are for tenants that have no other.
+    /// The slots of all tenants together. Half of them are reserved, and a tenant gets at most one of those.
     pub(super) node_slots: usize,
 }
 
@@ -127,6 +130,7 @@ impl Work {
     }
 
     pub(super) fn row(self, memory_bytes: usize) -> WorkRow {
+        // One slot for each `mib_each` MiB of the node's memory, within the bounds.
         let scaled = |mib_each: usize, min, max| (memory_bytes / (mib_each << 20)).clamp(min, max);
 
         let (name, tenant_slots, node_slots) = match self {

@@ -24,11 +24,15 @@ pub struct CoreHandle(Access);
 
 #[derive(Clone)]
 enum Access {
+    /// On the event loop's own thread.
     Direct(EventLoop),
+    /// On an IO thread, which passes its requests to the event loop in batches.
     Batched(Rc<IoLoop>),
 }
 
-/// A request that is not listed here counts as a write, which is the safe mistake.
+/// Whether a request may change something. If its response is then refused for lack of memory, the client is
+/// told that the outcome is unknown. A request that is not listed here counts as a write, which is the safe
+/// mistake.
 fn may_write(request: &Request) -> bool {
     if let Request::Transact(txn) = request {
         return txn.commit && txn.may_write_any_key();
@@ -101,7 +105,8 @@ impl CoreHandle {
         self.clock().cached()
     }
 
-    /// Ready if this connection may submit more in this iteration. Otherwise it is woken in FIFO order.
+    /// Ready if this connection may submit more in this loop iteration. Otherwise the connections are woken
+    /// in FIFO order, and `ticket` keeps this one's place.
     pub fn poll_admission(&self, ticket: &mut AdmissionTicket, context: &Context<'_>) -> Poll<()> {
         self.poll_admit(self.now(), ticket, context)
     }
@@ -135,6 +140,9 @@ impl CoreHandle {
         parent: Option<TraceParent>,
         timeout: Option<Duration>,
     ) {
+        // `unread` is how long the requests lay in the socket while the connection waited for admission.
+        // `begun` caches the call's tenant and `waited`, the part of its deadline that it has spent in
+        // queues.
         let (began, unread, mut begun) = (self.now(), self.admission().borrow().waited, None);
         for (request, mut callback) in requests {
             if let Some(mut audited) = account.audit(&request) {
@@ -155,7 +163,8 @@ impl CoreHandle {
         }
     }
 
-    /// Submits a request without a deadline. `callback` also gets the times of the request and the reply.
+    /// Submits a request without a deadline. `callback` also gets the times of the request and the reply. It
+    /// is not called if the request ends without a reply.
     pub fn submit_timed(
         &self,
         account: &Account,

@@ -52,8 +52,9 @@ impl Transport {
         if is_own && !matches!(message, Message::IdentityProbe { .. }) {
             return;
         }
-        // In a small ring, this is quicker than hashing the address. Most messages are then encoded without
-        // being moved.
+        // In a small ring, searching the staged links is quicker than hashing the address. `try_bypass`
+        // encodes the message straight into the link's write buffer, and returns false if the message has to
+        // queue instead.
         let staged = self.staged.iter().take(SEARCHED_LINKS_MAX).find(|link| link.addr == to.addr);
         if !staged.is_some_and(|link| link.try_bypass(to.id, &message, trace, &self.peers)) {
             self.stage_on_any_link(to, message, trace);
@@ -67,6 +68,7 @@ impl Transport {
             // The link closed after its idle timeout.
             *link = start_link();
         }
+        // `stage` returns whether this is the link's first message since the last flush.
         if link.stage(to.id, message, trace, &self.peers) {
             self.staged.push(Rc::clone(link));
         }

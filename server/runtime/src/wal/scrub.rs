@@ -24,7 +24,8 @@ enum Interruption {
     WriterEnded,
 }
 
-/// Runs passes until the sender of `demands` is dropped, and sends the result of each demanded one.
+/// Runs passes until the WAL's writer drops the sender of `demands`. A *demand* asks for a fast pass, which
+/// replaces the current one. Only the results of those passes are sent.
 pub(super) fn run(
     scrubber: &Scrubber,
     stats: &DiskStats,
@@ -33,11 +34,12 @@ pub(super) fn run(
 ) {
     let mut is_demanded = false;
     loop {
+        // The count is only reported, so the last one stays if the directory cannot be listed.
         if let Ok(count) = scrubber.set_aside_count() {
             stats.update_scrub(|scrub| scrub.set_aside_folders = count);
         }
         let ended = if is_demanded {
-            // The event loop may have stopped.
+            // A failure to send the result is ignored, because the event loop may have stopped.
             pass(scrubber, stats, demands, DEMANDED_BYTES_PER_SECOND)
                 .map(|has_damage| _ = results.send(WalInput::Scrubbed { has_damage }))
         } else {
@@ -67,6 +69,8 @@ fn pass(
     bytes_per_second: u64,
 ) -> Result<bool, Interruption> {
     let (mut slept, mut has_damage) = (Ok(()), false);
+    // The scrubber calls this with the bytes that it has just read. False ends the pass, and `slept` says
+    // why.
     let mut pace = |bytes: u64| {
         stats.update_scrub(|scrub| scrub.read_bytes += bytes);
         slept =

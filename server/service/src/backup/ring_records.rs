@@ -54,6 +54,8 @@ fn saved(field: &Bytes, prefix: &[u8]) -> impl Iterator<Item = Result<SavedRecor
     all.filter(move |record| record.as_ref().map_or(true, |record| record.key.starts_with(prefix)))
 }
 
+/// The users or the roles in a header's field, by name. As changes, they are all `Some`, since none is
+/// removed.
 fn decode_all<R: Record>(field: &Bytes) -> Result<BTreeMap<String, Option<R>>, Diagnostic> {
     let decode = |record: Result<SavedRecord, Diagnostic>| {
         let SavedRecord { key, value } = record?;
@@ -72,7 +74,9 @@ impl Api {
         current.or_else(|| self.ring_collection.copy())
     }
 
-    /// The header's field with the users, roles, index definitions and rules of the history.
+    /// The header's field with the users, roles, index definitions and rules of the history. A *partial*
+    /// backup leaves out unavailable partitions, which may include that of these records. So it settles for
+    /// this node's copy, or for an empty field.
     pub(super) async fn ring_records_for_backup(&self, is_partial: bool) -> Result<Bytes, ApiError> {
         // The level is read first, because the users are converted before it is raised.
         let level = self.on_behalf_of(Caller::default()).node_status().await?.durability.feature_level;
@@ -105,7 +109,8 @@ impl Api {
         ring_records::encode(all.filter(|(key, _)| is_own(key)))
     }
 
-    /// Writes the index definitions and the history's rules of a backup's header, or its users and roles.
+    /// Writes the users and roles of a backup's header if `r.users` is set, and otherwise its index
+    /// definitions and history rules. The empty prefix in the permission stands for all keys.
     pub async fn load_ring_records(
         &self,
         r: v1::LoadRingRecordsRequest,
@@ -176,6 +181,8 @@ impl Api {
             _ = timeout(LAST_BACKUP_TIMEOUT, self.ring_collection.sync()).await;
         }
         let last_s = Some(self.last_backup_s()).filter(|time_s| *time_s > 0)?;
+        // The schedule has measured the age of its own last backup. That of any other depends on the wall
+        // clock.
         self.administration.backups.age_s(last_s).or(Some(auth::now_s().saturating_sub(last_s)))
     }
 

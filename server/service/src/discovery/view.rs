@@ -1,5 +1,10 @@
 //! One state of the catalog, which merges two sources: the *entries*, which are the keys of the collection
 //! `services`, and the registry. A *node* or *machine* here is a host of services, not a member of the ring.
+//!
+//! An entry exists only while its instance is healthy. `kvnode register --keep-failing` also keeps a *report*
+//! of the instance's health in the registry. `merge` lists such an instance once, and its entry decides
+//! whether it is healthy. The registry is looked up by lowercase names, while an entry's name may have any
+//! case.
 
 use super::service_table::{Entry, Service, ServiceTable};
 use crate::follower::STALE_AFTER;
@@ -35,7 +40,8 @@ impl View {
         self.age > STALE_AFTER
     }
 
-    /// Whether every instance of a service has fitted, or without a name, of all.
+    /// Whether this node's copies, whose size is limited, have every instance of the service `name`, or of
+    /// all services for `None`.
     pub fn is_complete(&self, name: Option<&str>) -> bool {
         let has_all =
             |name: &str| self.entries.has_all_of(name) && self.entries.has_all_of(&name.to_ascii_lowercase());
@@ -55,8 +61,8 @@ impl View {
         }
     }
 
-    /// Revisions since which a service has not changed, or without a name, no service. They are later at a
-    /// node that has loaded its copy later.
+    /// Revisions since which the service `name` has not changed, or for `None` since which none has. They are
+    /// later at a member of the ring that has loaded its copy later.
     pub fn changed_at(&self, name: Option<&str>) -> Revisions {
         let Some(name) = name else {
             return Revisions { entries: self.entries.changed_at(), registry: self.registry.changed_at() };
@@ -108,15 +114,18 @@ impl View {
         entries.chain(self.registry.one_per_machine.iter().cloned()).collect()
     }
 
-    /// The instances with a facet, which is a node or a failing status, or all. A failing report may be
-    /// replaced by its healthy entry.
+    /// The instances on one node or with one failing status, as `facet` says, or all for `None`. An instance
+    /// with a failing report is listed as healthy if it has an entry.
     pub fn instances_with(&self, facet: Option<&Facet>) -> Vec<Arc<Instance>> {
         let registered =
             facet.map_or_else(|| self.registry.instances().collect(), |f| self.registry.instances_with(f));
         let entries = match facet {
             None => self.entries.services().flat_map(|(_, service)| service.entries()).collect(),
+            // The node of an entry is named by its IP address.
             Some(Facet::Node(name)) => name.parse().map(|ip| self.entries.entries_at(ip)).unwrap_or_default(),
             Some(Facet::Failing(_)) => {
+                // No entry is failing, so only those that override a report are needed. A copy is an entry
+                // that the ring has written for an instance of the registry.
                 let reports = registered.iter().filter(|instance| instance.origin == Origin::Report);
                 reports
                     .filter_map(|i| self.entries.entry(&i.id))

@@ -4,6 +4,9 @@
 //! An undo reads what the revisions replaced (`reads`), decides what to do to each key (`plan`), checks that
 //! no key has changed since, and writes the earlier values back.
 //!
+//! A *part* is the keys of one edit. Each of them is a list of *places*, which are indexes into the plan's
+//! steps, because a key of Consul is stored as several records.
+//!
 //! Several revisions are first merged into one change (`net_change`), and "the revision" then stands for that
 //! change. Undoing them in turn would not do, because the first steps could push the earlier values of the
 //! others out of the history.
@@ -99,6 +102,7 @@ impl Api {
         collection: &Key,
         request: &v1::UndoRequest,
     ) -> Result<v1::UndoResponse, ApiError> {
+        // The caller must be allowed to write some part of the collection. `authorize_undo` checks each key.
         self.handle.caller().authorize(Permission::WriteIn(collection, Scope::Any))?;
         if !request.prefix.is_empty() {
             // Otherwise, the kind of error would show whether the history has a key with any prefix.
@@ -164,8 +168,10 @@ impl Api {
         let failed = |error| explain(collection, selection, error);
         let last = selection.last().min(node.revision(collection).await.map_err(failed)?);
         let mut change = NetChange::new(self.is_consul_collection(collection));
+        // For each selected range of revisions, whether the history has one of them.
         let mut is_found = vec![false; selection.ranges.len()];
-        // Revision 1 is the empty collection.
+        // The read starts just before the first selected revision. Revision 1 is the empty collection, and
+        // has no events.
         let mut after = selection.first().max(2) - 1;
         while after < last {
             let batch = reads::revisions_after(node, collection, after).await.map_err(failed)?;
@@ -185,6 +191,8 @@ impl Api {
                 if !events.is_empty() && !selection.accepts_partial {
                     undone.push(revision);
                 }
+                // `new` are the events of keys that the change lacks so far, whose previous values have yet
+                // to be read. `growth` is what the values of the other keys have gained.
                 let (mut new, growth) = change.merge(events);
                 let bytes = new.iter().map(|e| {
                     e.wire_bytes() + COPIES * (size_of::<KeyEvent>() + e.current.key.as_bytes().len())
@@ -272,6 +280,7 @@ impl Undo {
         }
     }
 
+    /// Writes the plan in edits of about `part_bytes`.
     async fn write(&mut self, part_bytes: usize) -> Result<(), ApiError> {
         while let Some(part) = self.plan.next_part(part_bytes) {
             self.grant_missing_leases(&part).await?;
@@ -285,6 +294,7 @@ impl Undo {
                 }
                 (revision, result) = self.transact(|| self.plan.edit_of_each(&part)).await?;
             }
+            // Only `edit_of_each` has a nested transaction for each key, which fails if that key has changed.
             let is_written = |key: usize| !matches!(result.results.get(key), Some(TxnOpResult::Txn(own)) if !own.succeeded);
             self.written.extend((0..part.len()).any(is_written).then_some(revision));
             let freed =
@@ -294,6 +304,7 @@ impl Undo {
         Ok(())
     }
 
+    /// Grants the ended TTL leases of these keys again, with their former ids (invariant 2).
     async fn grant_missing_leases(&mut self, keys: &[Vec<usize>]) -> Result<(), ApiError> {
         for (lease, ttl_s) in self.plan.missing_leases(keys, &self.leases) {
             match self.api.collections().grant_for_keys(&self.collection, Some(lease), ttl_s).await {

@@ -1,4 +1,5 @@
-//! The protobuf messages of storage format 1. Each mirrors the core type of a similar name.
+//! The protobuf messages of the WAL's records, in storage format 1. Each mirrors a core type of a similar
+//! name, which documents the fields: see `messages::storage`, `paxos::LogUpdate`, and the store's `TtlAges`.
 //!
 //! A tag is never reused. Readers skip unknown fields, so a field that must not be ignored needs a new record
 //! kind or a new format version.
@@ -32,11 +33,13 @@ pub(super) struct Record {
 pub(super) struct Times {
     #[prost(uint64, tag = "1")]
     pub unix_ms: u64,
-    /// Ascending. Each has its age in `ages_ms`.
+    /// Ascending. At the same place, `ages_ms` has the time since the TTLs of that version began.
     #[prost(uint64, repeated, tag = "2")]
     pub versions: Vec<u64>,
     #[prost(uint64, repeated, tag = "3")]
     pub ages_ms: Vec<u64>,
+    /// The times since the keys' ages were last logged, since a TTL lease's remaining time was, and since a
+    /// TTL lease was last renewed.
     #[prost(uint64, tag = "4")]
     pub keys_logged_ms: u64,
     #[prost(uint64, tag = "5")]
@@ -91,6 +94,7 @@ pub(super) struct LogUpdate {
     pub chosen_by_all: u64,
     #[prost(uint64, tag = "4")]
     pub accepted_up_to: u64,
+    /// The index before `entries`. The log is unchanged up to it.
     #[prost(uint64, tag = "5")]
     pub after: u64,
     #[prost(message, repeated, tag = "6")]
@@ -184,6 +188,7 @@ pub(super) struct Node {
     pub id: u64,
     #[prost(message, repeated, tag = "2")]
     pub boots: Vec<BootMark>,
+    /// Whether a peer has shown that the directory is an old copy.
     #[prost(bool, tag = "3")]
     pub is_outdated: bool,
     #[prost(bool, tag = "4")]
@@ -192,8 +197,10 @@ pub(super) struct Node {
     pub feature_level: u32,
     #[prost(message, optional, tag = "6")]
     pub ring: Option<Ring>,
+    /// The rings for which the node has created initial replicas.
     #[prost(fixed64, repeated, tag = "7")]
     pub bootstrapped: Vec<u64>,
+    /// The memory-only nodes that it has proved dead.
     #[prost(fixed64, repeated, tag = "8")]
     pub dead: Vec<u64>,
     #[prost(fixed64, repeated, tag = "9")]
@@ -206,6 +213,7 @@ pub(super) struct Node {
 pub(super) struct Ring {
     #[prost(fixed64, tag = "1")]
     pub id: u64,
+    /// The empty rings that this one replaced when it was bootstrapped.
     #[prost(fixed64, repeated, tag = "2")]
     pub replaced: Vec<u64>,
     #[prost(uint32, tag = "3")]
@@ -224,7 +232,8 @@ pub(super) struct Ring {
     pub peer_marks: Vec<PeerMark>,
     #[prost(message, repeated, tag = "10")]
     pub removed_at: Vec<Removal>,
-    /// A bit for each partition, starting with the lowest bit of the first byte.
+    /// The replicas that are independent witnesses: a bit for each partition, starting with the lowest bit of
+    /// the first byte.
     #[prost(bytes = "vec", tag = "11")]
     pub independent: Vec<u8>,
     #[prost(message, optional, tag = "12")]
@@ -303,6 +312,7 @@ pub(super) struct PeerMark {
     pub mark: BootMark,
 }
 
+/// The index at which a former replica of this node was removed.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Removal {
     #[prost(uint32, tag = "1")]

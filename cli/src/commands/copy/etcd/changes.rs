@@ -1,4 +1,5 @@
-//! The source's changes, from a watch of all keys that is reopened when it breaks.
+//! The changes in the etcd cluster that `kvnode copy` reads, its *source*. They come from a watch of all keys
+//! that is reopened when it breaks.
 //!
 //! Invariant: each revision is delivered complete, once and in order, or the copy ends with an error.
 
@@ -22,6 +23,7 @@ pub(super) struct Changes {
     stream: Option<Streaming<WatchResponse>>,
     /// The last revision that was delivered.
     delivered: i64,
+    /// Whether each event also has the key's previous value.
     includes_previous: bool,
 }
 
@@ -44,6 +46,8 @@ impl Changes {
     pub(super) async fn next(&mut self) -> Result<Vec<Event>, Diagnostic> {
         let mut events = Vec::new();
         while events.len() < EVENTS_MAX {
+            // The call waits only while it has no events. Cancelling it later would lose events that count as
+            // delivered.
             let message = match &mut self.stream {
                 Some(stream) if events.is_empty() => stream.message().await,
                 Some(stream) => match stream.message().now_or_never() {
@@ -69,6 +73,7 @@ impl Changes {
                     self.delivered = last.map_or(self.delivered, |kv| kv.mod_revision);
                     events.extend(response.events);
                 }
+                // The watch was cancelled, has ended or has broken. A new one continues after `delivered`.
                 Ok(_) | Err(_) => {
                     self.stream = None;
                     if events.is_empty() {
@@ -94,6 +99,7 @@ impl Changes {
             ..WatchCreateRequest::default()
         };
         let watch = |channel, request: Request<WatchRequest>| async move {
+            // The stream of requests stays open after the one that creates the watch.
             let request = request.map(|create| stream::iter([create]).chain(stream::pending()));
             WatchClient::new(channel).max_decoding_message_size(usize::MAX).watch(request).await
         };

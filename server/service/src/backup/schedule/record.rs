@@ -61,7 +61,8 @@ pub(super) struct LastSuccess {
     is_unchanged: bool,
     /// Why old files could not be deleted.
     untidy: Option<String>,
-    /// The two fields of a [`KeyCheck`].
+    /// A digest of the encryption keys that were tried on the ring's backups, and in `undecryptable` the
+    /// number of backups that none of them decrypts ([`KeyCheck`]).
     #[serde(skip_serializing_if = "String::is_empty")]
     keys: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,18 +94,19 @@ impl LastSuccess {
         BackupName::parse(&self.name).map(|name| name.sequence)
     }
 
-    /// How old the backup's state was at most when the attempt ended. `None` for a base that was only read
-    /// again, which says nothing about that.
+    /// How old the backup's state was at most when the attempt ended. `None` if the attempt took no backup
+    /// and only checked that the base is intact (`confirm_base`).
     pub(super) fn lag(&self) -> Option<Duration> {
         (self.base.is_empty() || !self.is_unchanged).then(|| Duration::from_millis(self.duration_ms))
     }
 }
 
 impl ScheduleRecord {
-    /// How long after the last write of this record `node` claims the next attempt. A node keeps its turn
-    /// until it fails.
+    /// How long after the last write of this record `node` claims the next attempt. That is a pause, which is
+    /// about `interval` after a success, plus a `deference` that lets better suited nodes go first.
     ///
-    /// `interval` applies after a success.
+    /// After a success the same node is preferred, and after a failure the others are. A node that
+    /// `has_problem` with the destination goes last.
     pub(super) fn wait(
         &self,
         node: &str,
@@ -115,8 +117,11 @@ impl ScheduleRecord {
         let was_last = self.node == node;
         let (pause, is_preferred) = match &self.success {
             _ if self.sequence == 0 || self.is_paused => (Duration::ZERO, true),
+            // The node that made the attempt knows that it has ended. The others wait for its claim to
+            // expire.
             _ if self.is_running => (if was_last { Duration::ZERO } else { CLAIM_TTL }, true),
-            // If the last node now has another destination, it takes the next arm, and so uses that soon.
+            // The last attempt has succeeded. If its node has been given another destination since, that node
+            // takes the short pause of the next arm instead, so that the new destination soon has a backup.
             Some(last)
                 if self.failures == 0 && (!was_last || last.location == settings.location.to_string()) =>
             {
@@ -146,7 +151,7 @@ impl ScheduleRecord {
         }
     }
 
-    /// The record of a ring that was demoted.
+    /// The record of a ring that was demoted. It forgets the last success, so that the next backup is a base.
     pub(super) fn paused(self) -> ScheduleRecord {
         ScheduleRecord {
             sequence: self.sequence,
@@ -156,8 +161,9 @@ impl ScheduleRecord {
         }
     }
 
-    /// Whether a salvage may have set the records of the backups back, given the present recovery id of their
-    /// partition. A record without an id is from before the first success, or from release 0.9.
+    /// Whether a salvage since the last success may have undone writes of this record and of the chain's.
+    /// `recovery_id` is the present one of their partition, and is 0 until its first salvage. Without a
+    /// stored id, any salvage counts, unless the record has a success, which release 0.9 has then written.
     pub(super) fn is_from_before_salvage(&self, recovery_id: u64) -> bool {
         self.recovery_id.map_or(self.success.is_none() && recovery_id > 0, |known| known != recovery_id)
     }

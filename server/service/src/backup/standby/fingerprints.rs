@@ -55,7 +55,8 @@ impl Fingerprints {
     }
 
     /// The first number of each name keeps the kinds of entries apart. The content leaves out when a key
-    /// expires, because each backup measures that again. A new TTL has a new version.
+    /// expires, and the length of a TTL lease, because each backup measures those again. A changed TTL still
+    /// shows, because it gives the key a new version.
     pub(super) fn of_entry(&self, entry: &BackupEntry) -> Fingerprint {
         match entry {
             BackupEntry::Key { key, value, version, ttl_ms } => {
@@ -74,6 +75,7 @@ impl Fingerprints {
         }
     }
 
+    /// The fingerprint of an entry's name alone, for a set in which the content does not matter.
     pub(super) fn of_name(&self, position: &BackupPosition) -> Fingerprint {
         match position {
             BackupPosition::Key(key) => self.of((0_u8, key), ()),
@@ -87,6 +89,7 @@ impl Fingerprints {
         self.of((4_u8, name), ())
     }
 
+    /// Fails if the node's budget has no memory for it.
     pub(super) fn insert(&mut self, fingerprint: Fingerprint) -> Result<(), Diagnostic> {
         let shard = &mut self.shards[fingerprint.shard()];
         if shard.len() == shard.capacity() {
@@ -118,6 +121,8 @@ impl Fingerprints {
         true
     }
 
+    /// Whether it is in the set with a mark. The argument has no mark, so it then differs from the stored
+    /// one.
     pub(super) fn is_marked(&mut self, fingerprint: Fingerprint) -> bool {
         self.find(fingerprint).is_some_and(|found| *found != fingerprint)
     }
