@@ -1,5 +1,6 @@
 //! Consul's routes about the instances and checks of the agent's host. Either the ring answers such a
-//! request, or the agent does from its own `registrations`, and later writes the change to the ring.
+//! request, or the agent does from its own `registrations`. A change that the agent has accepted is *pending*
+//! until the agent has written it to the ring.
 //!
 //! Invariants:
 //! 1. While the ring answers and has all registrations, it decides. A write is then in the catalog when it is
@@ -54,6 +55,7 @@ impl<'a> HostCall<'a> {
 
     /// For a request that reads all services: its response if it fails, and `None` if the caller may make it.
     pub(crate) async fn refuse_unless_reader(&self) -> Result<Option<Response<Bytes>>, Diagnostic> {
+        // Pending registrations do not matter for a permission, and the ring has no time limit here.
         match self.choose(false, pending()).await {
             Responder::Ring(answer) => {
                 Ok(Some(self.observe(answer?).await).filter(|response| !response.status().is_success()))
@@ -62,7 +64,8 @@ impl<'a> HostCall<'a> {
         }
     }
 
-    /// The caller, if the agent may answer it.
+    /// The caller, if the agent may answer it (invariant 2). That also needs `has_records`: the agent must
+    /// know the host's instances and checks.
     async fn caller(&self) -> Option<Caller> {
         let is_browser = self.request.headers().keys().any(|name| auth::is_browser_header(name.as_str()));
         if is_browser || !self.host.has_records() {
@@ -92,7 +95,8 @@ impl<'a> HostCall<'a> {
             answer = self.host.forwarder.forward(self.request.clone(), self.account) => answer,
             caller = given_up => return Responder::Agent(caller),
         };
-        // A node that answers without a quorum can still name the permissions of a new caller.
+        // The agent takes over if it knows the caller's permissions or can learn them. A node that has
+        // answered, even without a quorum, can still name them.
         if is_outage(&answer) && (answer.is_ok() || is_known()) {
             return self.caller().await.map_or(Responder::Ring(answer), Responder::Agent);
         }
@@ -118,11 +122,15 @@ impl<'a> HostCall<'a> {
         Ok(Response::from_parts(head, self.account.attach(body)?))
     }
 
+    /// Has the ring or the agent apply a write, and updates the agent's own state. Apart from an update of a
+    /// TTL check, a write is acknowledged only when the agent has tried to save it to its files.
     async fn write(&self, write: &HostWrite) -> Answer {
         let (host, commands) = (self.host, write.commands());
         host.scripts.check_enabled(&commands)?;
+        // This keeps the host from leaving the ring until the write is recorded.
         let change = host.begin_change().await?;
         self.check_memory(write)?;
+        // A write must not overtake a pending change of the same instance or check.
         let is_behind = write.subjects().iter().any(|subject| host.registrations.lock().is_pending(subject));
         let outage = host.wait_for_contact(|contact| contact == Contact::Outage);
         let response = match self.choose(is_behind, outage).await {
@@ -134,6 +142,8 @@ impl<'a> HostCall<'a> {
                     host.checks.refresh();
                 }
                 if write.has_probes() {
+                    // The agent is to run these checks, so it waits until the ring has marked them as its
+                    // own.
                     host.confirm_checks().await;
                 }
                 self.observe(response).await

@@ -1,4 +1,6 @@
-//! Sends the pending registrations to the ring, as their callers would.
+//! Sends the *pending* registrations to the ring: those that the agent has accepted by itself, as during an
+//! outage. Each goes with the permissions of its caller. To *settle* one ends that state, so that the ring's
+//! record prevails again.
 //!
 //! Invariant: no caller changes the host while such a request is on its way, so it overwrites nothing newer.
 
@@ -18,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// memory may be freed.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(6);
 
+/// Sends what is pending whenever the ring answers, and otherwise waits for a change or for the next retry.
 pub(crate) async fn run(host: &Host) -> ! {
     loop {
         host.wait_for_contact(|contact| contact == Contact::Alive).await;
@@ -37,7 +40,8 @@ pub(crate) async fn run(host: &Host) -> ! {
 async fn send_all_due(host: &Host) {
     let mut has_sent = false;
     while !host.registrations.lock().next_writes(Instant::now()).is_empty() {
-        // Leaving empties the registrations under this lock, so nothing is sent afterwards.
+        // Callers' writes share this lock, so it keeps them out until the ring has answered (see the
+        // invariant). A host that leaves empties the registrations under it, so nothing is sent afterwards.
         let has_left = host.has_left.write().await;
         let writes = host.current_registrations().next_writes(Instant::now());
         let answered = join_all(writes.iter().map(|write| send(host, write))).await;
@@ -57,6 +61,7 @@ async fn send_all_due(host: &Host) {
 async fn send(host: &Host, write: &PendingWrite) -> bool {
     let request =
         write.definition.request().and_then(|request| with_authorization(request, &write.authorization));
+    // The request comes from a damaged file, and can never be sent.
     let Some(mut request) = request else {
         host.registrations.lock().settle(write);
         return true;
@@ -77,6 +82,8 @@ async fn send(host: &Host, write: &PendingWrite) -> bool {
             Vec::from_iter(String::from_utf8_lossy(response.body()).lines().map(str::trim)).join("; ");
         (host.log)(Level::Error, format!("cannot write the {name} back, {consequence}: {cause}"));
     };
+    // A refused write is given up only if the ring has a version of its own. Otherwise that would lose the
+    // registration, so it is repeated later, and only its first failure is logged.
     if status.is_success() {
         registrations.settle(write);
     } else if status.is_client_error() && registrations.is_in_ring(write) {

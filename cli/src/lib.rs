@@ -57,6 +57,7 @@ pub type Serve = fn(Settings) -> Result<(), Diagnostic>;
 
 /// Runs the program, which was built from `commit` if that is known.
 pub fn main(serve: Serve, commit: Option<&str>) -> ExitCode {
+    // If the arguments have a secret, this first restarts the process to hide it from `ps`.
     let args = secret_arguments::of_this_process();
     let env = environment();
     let format = arguments::requested_format(&args, env.as_ref().ok());
@@ -79,6 +80,7 @@ fn ignored_flag(command: &Command, options: &Options, env: &BTreeMap<String, Str
     Some(format!("--{flag} is ignored, because this command talks to no node"))
 }
 
+/// Runs the command, or the server if there is no command.
 fn run(
     cli: Cli,
     env: &BTreeMap<String, String>,
@@ -87,12 +89,14 @@ fn run(
     commit: Option<&str>,
 ) -> Result<Exit, Diagnostic> {
     let Cli { mut options, command } = cli;
-    // The variables of an application's test run are meant for other nodes.
+    // `kvnode dev` ignores the environment, whose variables are meant for other nodes in an application's
+    // tests.
     let no_variables = BTreeMap::new();
     let env = if matches!(command, Some(Command::Dev(_))) { &no_variables } else { env };
     if let Some(command) = &command {
         check_client_variables(env)?;
-        // Scripts have always been able to pass these flags. With JSON, stderr may have nothing but an error.
+        // An ignored flag is only a warning, because existing scripts pass such flags. With JSON it is left
+        // out, because stderr may then have nothing but an error.
         if let Some(warning) = ignored_flag(command, &options, env).filter(|_| format != Format::Json) {
             print_stderr(format!("warning: {warning}"));
         }
@@ -100,6 +104,7 @@ fn run(
     options.fill_from_env(env)?;
     let Some(command) = command else {
         let layers = options.server.layers()?;
+        // An empty flag or variable must not silently turn off a protection, the backups or joining.
         config::safeguard::refuse_empty(&layers)?;
         serve(Settings::from_layers(&layers)?)?;
         return Ok(Exit::Done);
@@ -134,6 +139,8 @@ fn run(
         definition: Cli::command,
     };
     command.run(invocation).map_err(|report| {
+        // An error gets what the nodes know about an outage. If the user has named no node, it also lists
+        // those that run on this machine.
         let report = outage::explain(report, &target);
         if names_no_node { local::name_running_nodes(report, &target) } else { report }
     })

@@ -58,7 +58,7 @@ fn link(command: &str) -> String {
     format!("[{command}](#{})", command.replace(' ', "-"))
 }
 
-/// The command in whose section each row of a flag stands.
+/// Maps the text of each table row to the first command that has it, so that a shared flag is explained once.
 #[derive(Default)]
 struct Explained(BTreeMap<String, String>);
 

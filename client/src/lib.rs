@@ -136,6 +136,7 @@ pub struct Builder {
     combines_calls: bool,
     /// Whether writes get tickets, in case a proxy repeats them.
     expects_proxies: bool,
+    /// The only ring that may serve the calls, if one is set.
     ring: pinned_ring::PinnedRing,
     pub(crate) security: ClientTlsOptions,
     token: Option<Token>,
@@ -327,6 +328,7 @@ struct Inner {
     /// Members that are reachable at their advertised address, by node ID.
     discovered: RwLock<BTreeMap<String, Arc<Node>>>,
     routes: RwLock<Routes>,
+    /// Recent log positions, by which commits are applied at most once.
     points: transaction::Points,
     /// When the last refresh of `discovered` and `routes` began.
     refreshed: RwLock<Option<Instant>>,
@@ -384,7 +386,7 @@ impl Client {
         self.0.config.deadline
     }
 
-    /// The node to try in attempt number `attempt`.
+    /// The node to try in attempt number `attempt`. Only the first attempt, 0, follows the routes to leaders.
     fn pick(&self, target: Target<'_>, attempt: usize) -> Option<Arc<Node>> {
         let inner = &self.0;
         if attempt == 0
@@ -498,6 +500,7 @@ impl Client {
         loop {
             let (sending, channel);
             (retries, sending, channel) = retries.next(failed).await?;
+            // A failure without a status is a timeout. `next` then decides whether and where to try again.
             let status = match timeout_moving(|| retries.deadline_of(&sending), call(channel)).await {
                 Ok(Ok(answer)) => return Ok((answer, sending.node)),
                 Ok(Err(status)) => Some(status),

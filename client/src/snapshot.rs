@@ -1,4 +1,6 @@
 //! Reads the plain keys as they were at one instant.
+//!
+//! Every call here is safe to repeat, which the argument `true` tells `Client::run`.
 
 use crate::channel::Channel;
 use crate::find::optional_value;
@@ -90,6 +92,8 @@ impl Snapshot {
             let (answer, node) =
                 self.client.run(Target::of(request.keys.first().map(String::as_str)), true, call).await?;
             let v1::SnapshotGetResponse { documents, unread_keys } = answer.into_inner();
+            // The node returns the keys that did not fit into its response, to be asked for again. Without
+            // progress, this loop would never end.
             if unread_keys.len() >= request.keys.len() {
                 return Err(Error::malformed_response(&node.address, "no key was read"));
             }
@@ -159,6 +163,7 @@ async fn release(client: Client, snapshot: String) {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
+        // Outside a runtime, the snapshot is left to expire.
         if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.id.is_empty()) {
             runtime.spawn(release(self.client.clone(), std::mem::take(&mut self.id)));
         }

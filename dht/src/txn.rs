@@ -350,6 +350,8 @@ impl Transactions {
         // while it lasts. Without locks that is needless: the job blocks no other, and no leader would abort
         // it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
+        // A read that reserves its key queues at the leader for its turn, for as long as the client's `pace`
+        // allows.
         let reserves = operation.reserves();
         let op_id = gateway.begin(ctx, Waiter::Coordinator(job_id, op_index), partition, operation);
         if reserves {

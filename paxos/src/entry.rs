@@ -75,11 +75,13 @@ pub enum EntryPayload<C> {
 pub enum SharedOp<C> {
     /// Commands for joined partitions, which are decided together.
     Parts(Vec<Part<C>>),
-    /// Takes over these partitions after their `Join` entries, which have these indexes.
+    /// Makes the shared log decide the further entries of these partitions, once all members have synced
+    /// their `Join` entries. Each index is that of the `Join`.
     Adopt(Vec<(PartitionId, Index)>),
-    /// Releases these partitions right after their `Join` entries, unless those are adopted already.
+    /// Takes the place of `Adopt` if a member has not reported a `Join` in time. It releases these partitions
+    /// right after their `Join` entries, unless those are adopted already.
     Cancel(Vec<(PartitionId, Index)>),
-    /// Returns these partitions to their own logs. That takes the next index of each.
+    /// Returns these partitions to their own logs. The release uses up the next index of each partition.
     Release(Vec<PartitionId>),
 }
 
@@ -155,6 +157,7 @@ impl<C> Entry<C> {
 impl<C: Payload> Entry<C> {
     /// The approximate memory that its commands own.
     pub(crate) fn heap_bytes(&self) -> usize {
+        // The two words are the reference counts of the part's `Arc`.
         let part_bytes = size_of::<Part<C>>() + size_of::<Entry<C>>() + 2 * size_of::<usize>();
         self.parts().len() * part_bytes + self.commands().map(C::heap_bytes).sum::<usize>()
     }

@@ -1,5 +1,5 @@
-//! The encoding of the entries of a transaction's log in its collection, which the client carries from call
-//! to call.
+//! Encodes the part of a transaction log that is about a collection. The client carries these entries from
+//! call to call, each of which is about one key or one range.
 //!
 //! They need no authentication, for the same reason as the [log of plain keys](crate::transaction_log).
 
@@ -7,7 +7,8 @@ use crate::peer::PeerWireError;
 use crate::v1;
 use messages::item_log::ItemLogEntry;
 
-/// Encodes an entry.
+/// Encodes an entry. Its key is repeated outside the opaque bytes, so that the client can keep only the
+/// latest entry of each key.
 pub fn encode(entry: &ItemLogEntry) -> v1::ItemLogEntry {
     let key = match entry {
         ItemLogEntry::Key(key, _) => Some(String::from_utf8_lossy(key.as_bytes()).into_owned()),

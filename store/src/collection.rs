@@ -347,7 +347,8 @@ pub struct Collection {
     revision: Index,
     /// The compaction revision. Earlier revisions are not readable.
     compacted: Index,
-    /// The revisions before this one are purged, though `purges` may have yet to free them.
+    /// The revisions before this one are purged: all replicas agree that they can go. It follows `compacted`
+    /// in batches, and `purges` has the batches that this replica has yet to free.
     purged: Index,
     purges: VecDeque<Purge>,
 
@@ -466,8 +467,8 @@ impl Collection {
             && !self.quota.is_set()
     }
 
-    /// Applies the edit of the log entry at `index`. If deferred work was already waiting, it also does some
-    /// of that.
+    /// Applies the edit of the log entry at `index`, and tells `observer` of each changed key and lease. If
+    /// deferred work was already waiting, it also does some of that.
     pub(crate) fn edit(
         &mut self,
         index: Index,
@@ -522,6 +523,7 @@ impl Collection {
                 }
                 let ends_with_keys = matches!(edit, CollectionEdit::GrantForKeys { .. });
                 self.leases.insert(*lease, Lease { ends_with_keys, ..Lease::new(index, *ttl_s, None) });
+                // `None` is the lease's former state.
                 observer.on_lease_changed(*lease, None);
                 Ok(None)
             }

@@ -1,5 +1,5 @@
-//! The times at which a replica's TTLs began, as its records hold them. `crate::expiry::starts` maintains and
-//! reads them.
+//! The times at which a replica's TTLs began, from which it continues them when it becomes the leader. They
+//! are stored with its records, but are not replicated. `crate::expiry::starts` maintains and reads them.
 
 use crate::key_ages::KeyStarts;
 use crate::record::Index;
@@ -9,7 +9,7 @@ use crate::record::Index;
 pub(crate) struct TtlStarts {
     /// By the version that has started a key's TTL, or has granted a lease.
     pub(crate) versions: KeyStarts,
-    /// When the keys' ages were last logged.
+    /// When a leader last logged how much of the keys' TTLs had passed.
     pub(crate) keys_logged_ms: i64,
     /// When the remaining time of a TTL lease was last logged.
     pub(crate) leases_logged_ms: i64,
@@ -18,7 +18,7 @@ pub(crate) struct TtlStarts {
 }
 
 impl TtlStarts {
-    /// All that is known is that the entries up to `version` precede this time.
+    /// The times of a replica which knows only that the entries up to `version` were written by `time_ms`.
     pub(crate) fn at(time_ms: i64, version: Index) -> TtlStarts {
         let mut versions = KeyStarts::default();
         versions.record_at(time_ms, version);

@@ -1,4 +1,8 @@
-//! The processes that a supervised command has started.
+//! Finds and kills the processes that a command has started, which this process runs as its child, as `kvnode
+//! lock` does.
+//!
+//! An *orphan* is a descendant whose parent has exited. On Linux it becomes a child of this process. Other
+//! systems give it to init, so that waiting for children does not reveal it.
 
 use platform::Descendants;
 use platform::types::Process;
@@ -40,7 +44,8 @@ impl Tree {
         self.descendants.list(&self.inherited)
     }
 
-    /// Whether processes are left although this process has no child.
+    /// Whether orphans are left that init has taken over. It is meant for when this process has no child
+    /// left.
     pub(super) fn has_strays(&mut self) -> bool {
         !Descendants::ADOPTS_ORPHANS && !self.processes().is_empty()
     }

@@ -93,6 +93,7 @@ impl Patch {
             keys = target.connect().await?.keys(self.collection.as_deref());
         }
         let condition = self.if_version.map_or(Condition::Always, Condition::Version);
+        // A patch keeps the time of expiry without the flag too. The flag only asks for that explicitly.
         let patched = match self.keep_ttl {
             true => keys
                 .write_keeping_ttl(Operation::patch(&self.key, &patch, condition))

@@ -81,6 +81,7 @@ impl Salvage {
             "absent": status::nodes(&r.absent),
         });
         let text = format!("{summary}\n{}", columns(&table));
+        // Some partitions still lack a quorum if their recovery has failed, or if this was a dry run.
         let is_open = r.intervals_failed > 0 || r.intervals > 0 && !r.executed;
         let exit = if is_open { Exit::Findings } else { Exit::Done };
         let warning = "the ring's users and index definitions are in one of these partitions, so a salvage can revive revoked tokens \

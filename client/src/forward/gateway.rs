@@ -1,7 +1,8 @@
 //! Chooses the node for requests that cannot be hedged: writes, and reads that wait for minutes.
 //!
-//! The agent sends all such requests to one node, the *choice*. A *search* makes the next choice: it checks
-//! the health of the current node first, and then that of the others.
+//! `kvnode agent` passes its callers' HTTP requests on to the ring. A *hedged* request goes to a second node
+//! if the first is slow. The agent sends all others to one node, the *choice*. A *search* makes the next
+//! choice: it checks the health of the current node first, and then that of the others.
 //!
 //! Invariants:
 //! 1. A node that was chosen as ready has passed a health check within the last second. Without requests,
@@ -45,6 +46,7 @@ pub enum SendError {
 #[derive(Clone, Debug)]
 pub struct Gateway {
     node: Arc<Node>,
+    /// Whether it has answered that it serves. A node without a quorum does not.
     is_ready: bool,
 }
 
@@ -57,11 +59,13 @@ impl PartialEq for Gateway {
 impl Gateway {
     async fn check(node: Arc<Node>) -> Result<Gateway, Error> {
         let (mut health, sent) = (HealthClient::new(node.channel().await?), Instant::now());
+        // The deadline grows with the link's round trip, and moves on while the link still carries data.
         let deadline = || node.link().postpone(sent, sent + node.link().allow(CHECK_TIMEOUT));
         match timeout_moving(deadline, health.check(HealthCheckRequest::default())).await {
             Ok(Ok(answer)) => {
                 Ok(Gateway { is_ready: answer.get_ref().status() == ServingStatus::Serving, node })
             }
+            // A health check is a read, as `true` says, so its error never reports an unknown outcome.
             Ok(Err(status)) => Err(node.failed(&status, true).error.of_read()),
             Err(_) => Err(node.cannot_connect("it does not answer".to_owned())),
         }
@@ -75,6 +79,7 @@ impl Gateway {
     /// Sends a request once, without a timeout.
     pub async fn send(&self, request: &Request<Bytes>) -> Result<Response<Body>, SendError> {
         let channel = self.node.channel().await.map_err(SendError::NotSent)?;
+        // With `false`, the request counts as a write, which is safe to retry only if it has not run.
         super::send(channel, request).await.map_err(|status| match self.node.failed(&status, false) {
             failed if failed.is_safe_to_retry => SendError::NotSent(failed.error),
             failed => SendError::Lost(failed.error),
@@ -115,6 +120,7 @@ impl Gateways {
     /// Like [`Gateways::choose`], after a failure: the last health check does not count.
     pub async fn choose_again(self: &Arc<Gateways>) -> Result<Gateway, Error> {
         self.start_search();
+        // The lock becomes free when the search has stored its choice.
         drop(self.searching.lock().await);
         self.choice.lock().0.clone()
     }
@@ -137,8 +143,10 @@ impl Gateways {
         });
     }
 
+    /// Finds a ready node, or else one that answers. Fails if no node answers.
     async fn search(&self) -> Result<Gateway, Error> {
         self.client.refresh_in_background();
+        // A node that is not ready counts as a failure, `Err(Ok(gateway))`, so that the search goes on.
         let ready = |node| {
             Gateway::check(node)
                 .map(|checked| match checked {

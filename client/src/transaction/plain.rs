@@ -1,4 +1,5 @@
-//! What one run of a transaction has done with plain keys, and what it has seen.
+//! What one run of a transaction has done with plain keys, and what it has seen. A run calls the
+//! application's *closure* once.
 //!
 //! The *log* is the transaction log, which each call sends and gets back extended. Three shortcuts save calls
 //! and bytes. Small puts and additions wait in `unsent`. A retry prefetches the keys of the last run. And
@@ -48,7 +49,7 @@ pub(super) struct PlainPart {
     unlogged: Vec<String>,
     /// The keys that were read from one state.
     consistent: BTreeSet<String>,
-    /// The keys on whose stored state some result depends.
+    /// The keys on whose stored state some result depends. A key that was only prefetched is not among them.
     used: BTreeSet<String>,
     /// Whether the log has a range.
     has_listed: bool,
@@ -89,6 +90,7 @@ impl PlainPart {
         if operations.iter().all(can_wait_for_commit) {
             self.written.extend(operations.iter().map(|put| put.key().to_owned()));
             operations.iter().for_each(|put| self.unsent.put(put));
+            // A write has no version before its commit.
             return Ok(vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]);
         }
         // The unsent puts go first. An addition goes only if these operations need its key, because sending
@@ -186,7 +188,8 @@ impl PlainPart {
         }
     }
 
-    /// Adds the keys to `reads`.
+    /// Adds the keys to `reads`, with all of `prefetch` if one of those is needed or they are to be read
+    /// together. The flag of `Log::read` says whether to read from one state.
     async fn fetch(&mut self, mut keys: BTreeSet<String>) -> Result<(), Error> {
         let together = core::mem::take(&mut self.prefetch.together);
         if together || !keys.is_disjoint(&self.prefetch.keys) {
@@ -194,6 +197,8 @@ impl PlainPart {
         }
         keys.retain(|key| !self.reads.contains_key(key) && !self.is_written(key));
         let listed: Vec<String> = keys.iter().cloned().collect();
+        // A long log is left out, and an empty one takes its place. That is allowed only before the first
+        // write (see the invariant).
         if self.calls.is_empty() && self.log.wire_bytes() > CARRIED_LOG_BYTES_MAX {
             self.reads.extend(self.log.separate_for_reads().read(listed, false).await?);
             self.unlogged.extend(keys);
@@ -263,6 +268,7 @@ impl PlainPart {
     /// Fails with a conflict unless one state explains every result that the closure has seen. It commits no
     /// write.
     pub(super) async fn validate(&mut self) -> Result<(), Error> {
+        // Ranges are checked only by a commit, so the log is committed without its writes.
         if self.has_listed {
             return self.log_of_reads().await?.validate().await;
         }
@@ -273,7 +279,7 @@ impl PlainPart {
         }
         let (mut log, keys) = (self.log.separate(), self.used.iter().cloned().collect());
         self.check_unchanged(&log.read(keys, true).await?)?;
-        // Only the first call has read one state.
+        // Only the first call of the new log has read one state. If it took more calls, a commit checks them.
         if self.used.len() > OPERATIONS_PER_CALL_MAX {
             log.validate().await?;
         }
@@ -307,7 +313,8 @@ impl PlainPart {
         Ok(())
     }
 
-    /// What the next run should fetch. With `together`, it is expected to end without a commit.
+    /// What the next run should fetch. With `together`, it is expected to end without a commit, and reads all
+    /// used keys from one state. Otherwise it fetches only the keys that this run has fetched and used.
     pub(super) fn into_prefetch(mut self, together: bool) -> Prefetch {
         let together = together && !self.has_listed;
         self.used.retain(|key| together || self.reads.contains_key(key));

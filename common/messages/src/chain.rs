@@ -27,9 +27,10 @@ pub struct ChainPosition {
     pub ring: RingId,
     /// A hash of the last restore of each partition.
     pub restores: u64,
-    /// The latest repair of a replica that each leader knew of at the chain's base.
+    /// The latest repair of a replica that each leader knew of at the chain's base. A repair corrects the
+    /// values of a replica that has diverged, but not their versions, so no delta would have the corrections.
     pub repairs: BTreeSet<u64>,
-    /// By partition.
+    /// The index, version and watermark of each partition, in order.
     pub marks: Vec<PartitionMark>,
 }
 
@@ -64,6 +65,7 @@ impl ChainPosition {
                 && mark.version <= later.version
                 && recovery_id(mark.index) == recovery_id(later.index)
         };
+        // Every repair that `later` reports must have been known at the base.
         (self.ring, self.restores, self.marks.len()) == (later.ring, later.restores, later.marks.len())
             && later.repairs.is_subset(&self.repairs)
             && self.marks.iter().zip(&later.marks).all(continues)
@@ -135,8 +137,8 @@ pub struct ChainCut {
     pub nodes: Vec<(NodeRef, ChainPins)>,
 }
 
-/// The id of a chain link's pins. It differs from that of their cut, because they outlive the cut's
-/// snapshots.
+/// The id of a chain link's pins. Its bits are those of the cut's id inverted. The two must differ, because
+/// these pins outlive the cut's snapshots.
 pub fn chain_link_pin(cut: u64) -> PinId {
     PinId { backup: !cut, round: 0 }
 }

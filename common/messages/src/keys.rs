@@ -1,6 +1,7 @@
 //! Queries of plain keys and their TTLs in one partition.
 //!
-//! Pages are asked for only until the ring has `Capability::Scan`.
+//! Listings use the pages here only while a ring is being upgraded from a release without scans. Once it has
+//! `Capability::Scan`, they use `crate::scan`.
 //!
 //! Source: `docs/design/reads.md`, "Scans".
 

@@ -46,7 +46,7 @@ pub enum ScanSpace {
         name: Key,
         /// The revision to read at; 0 means the latest.
         revision: Index,
-        /// Whether to leave out the keys with a zero byte, which are the records of Consul's layout.
+        /// Whether to leave out the keys with a zero byte, in which Consul's API keeps its internal records.
         hides_records: bool,
     },
     /// These plain keys. A snapshot returns their values. Outside a snapshot, there is only one.
@@ -77,7 +77,7 @@ impl Shows {
     }
 }
 
-/// The order of documents by a field. Other values are left out.
+/// The order of documents by a field. A scan in this order leaves out the values that are not documents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The field.
@@ -89,7 +89,8 @@ pub struct Order {
 impl Order {
     /// All documents in the order of this field.
     pub fn new(field: Selector) -> Order {
-        // No rank begins with this byte. With an end, a reverse scan has a start too.
+        // No rank begins with the byte 0xff, so the range has all of them. Its end gives a reverse scan a
+        // bound to start at.
         let ranks = KeyRange { from: Key::new(b""), until: RangeEnd::Before(Key::new(&[u8::MAX])) };
         Order { field: Arc::new(field), ranks }
     }
@@ -105,7 +106,7 @@ pub fn folder_entry_bytes(folder: &Key) -> u64 {
 pub enum At {
     /// The latest, by a linearizable read of each partition.
     Current,
-    /// That of any replica within this age. It ignores locks.
+    /// That of any replica within this age, or of any age for `None`. It ignores locks.
     Stale(Option<Duration>),
     /// That of a client's snapshot.
     Snapshot(ClientSnapshotId),
@@ -123,9 +124,9 @@ pub struct Folders {
 /// Asks for the first matches in a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
-    /// The key space.
+    /// The keys among which it looks.
     pub space: ScanSpace,
-    /// The keys that have yet to be read. With an order, it stays whole.
+    /// The keys that have yet to be read. With an order, `Order::ranks` advances, and this stays whole.
     pub span: KeyRange,
     /// Replaces the order of the keys. The scan then has neither folders nor sums.
     pub order: Option<Order>,
@@ -141,7 +142,8 @@ pub struct Scan {
     pub at: At,
     /// The limits of the page. A value that alone exceeds the limit on bytes is left unresolved.
     pub budget: PageBudget,
-    /// Set if it serves a transaction or a watch.
+    /// Set if it serves a transaction or a watch. The page then tells positions in the logs, or whether a
+    /// range has changed.
     pub role: Option<ScanRole>,
 }
 
@@ -203,7 +205,7 @@ impl Scan {
             && !matches!(self.space, ScanSpace::Collection { hides_records: true, .. })
     }
 
-    /// Whether one page may take a replica many slices.
+    /// Whether a replica may have to visit far more keys than it returns, so that one page takes many slices.
     pub fn is_search(&self) -> bool {
         self.filter.is_some() || self.order.is_some() || self.shows == Shows::Usage
     }
@@ -238,7 +240,8 @@ impl Scan {
     pub fn folder_of<'a>(&self, key: &'a Key) -> Option<&'a [u8]> {
         let Folders { prefix, delimiter } = self.folders.as_ref()?;
         let (key, prefix, delimiter) = (key.as_bytes(), prefix.as_bytes(), delimiter.as_bytes());
-        // A search first reads the whole delimiter, however short the name is.
+        // The length is checked first because `memmem::find` reads the whole delimiter, however short the
+        // name is.
         let name = key.strip_prefix(prefix).filter(|name| name.len() >= delimiter.len())?;
         key.get(..prefix.len() + memchr::memmem::find(name, delimiter)? + delimiter.len())
     }
@@ -347,7 +350,7 @@ impl ScanPlan {
 pub struct ScanPage {
     /// The keys, in the order of the scan.
     pub found: Vec<Found>,
-    /// The bound from which the span has not been read.
+    /// The bound from which the span has not been read, or `None` if this is the last page.
     pub next: Option<Key>,
     /// The matches that were counted instead. If a page of several partitions has a `next` bound, some of
     /// them may have counted beyond it.
@@ -384,6 +387,7 @@ impl ScanPage {
     pub fn bound_for_exact_usage(&self, scan: &Scan) -> Option<Key> {
         let next = self.next.as_ref()?;
         let divides_folder = scan.folder_of(next).is_some_and(|folder| folder != next.as_bytes());
+        // Only a page that is merged from all partitions can be inexact.
         if scan.shows != Shows::Usage
             || scan.space != ScanSpace::Plain
             || (self.loose.keys == 0 && !divides_folder)

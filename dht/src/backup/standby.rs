@@ -55,6 +55,7 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
             (StandbyPhase::Read, known.map(|(id, after)| (id, read(after))).collect())
         }
         StandbyRequest::RecoveryId => {
+            // `None` names no node, so the operation goes to the leader.
             let progress = GatewayOp::Backup(None, Box::new(BackupOp::Progress));
             (StandbyPhase::RecoveryId, vec![(ctx.partition(&Key::new(RING_COLLECTION)), progress)])
         }
@@ -135,7 +136,8 @@ impl StandbyPhase {
                     let BackupOpResult::Inspected { restore, is_in_use } = backup_answer(result)? else {
                         return Err(BackupError::Lost);
                     };
-                    // A node without replicas has no other way to learn of a demotion.
+                    // This updates whether the node refuses clients. One without replicas has no other way to
+                    // learn of a demotion.
                     ctx.restore_wait.observe(restore, || is_in_use);
                     states.push(restore);
                 }

@@ -10,6 +10,8 @@
 //! T's status. If T has committed, the read returns 2. If T is pending, it returns 1, unless its caller has
 //! asked to wait for the outcome. If T has aborted, it returns 1 once the lock is released.
 //!
+//! Scans and watches that wait for locks have the status asked for in the same way (`blockers_of_reads`).
+//!
 //! Invariants:
 //! 1. A read that meets a write intent returns the old value only if the transaction was still undecided
 //!    after the read arrived, or once the log has dropped the intent.
@@ -74,6 +76,7 @@ impl Partition {
 
     /// Whether this leader is about to apply a transaction's writes, which it does only after the commit.
     fn is_committing(&self, tx: TxId) -> bool {
+        // The `true` says that the finish applies the write intents instead of dropping them.
         let is_finish = |payload: &EntryPayload<Command>| matches!(payload, EntryPayload::Apply(command) if command.finished() == Some((tx, true)));
         // The entry that releases the locks is either kept back to travel with the next entry, or proposed
         // and not yet decided.
@@ -122,6 +125,7 @@ impl Partition {
     /// The transactions that keep a watch waiting, once for each of their locks.
     pub(super) fn awaited_holders(&self) -> impl Iterator<Item = TxId> {
         let awaited = self.pending.awaited_version;
+        // The version is 0 if no watch has waited.
         let locks = (awaited > 0).then(|| self.records.locks()).into_iter().flatten();
         locks.filter(move |(_, lock)| lock.version <= awaited).map(|(_, lock)| lock.tx)
     }
@@ -140,10 +144,10 @@ impl Partition {
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
     ///
-    /// `checked_at` is when the check began. The status `Aborted` answers no read: the decision partition
-    /// also reports it for a commit that it has forgotten, after all partitions had applied it. If this
-    /// leader was deposed, it may still have the locks of such a commit. So the reads wait until this
-    /// partition's log has decided the release.
+    /// `checked_at` is when the check began, and `places` only goes into the finish of a commit. The status
+    /// `Aborted` answers no read: the decision partition also reports it for a commit that it has forgotten,
+    /// after all partitions had applied it. If this leader was deposed, it may still have the locks of such a
+    /// commit. So the reads wait until this partition's log has decided the release.
     pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
@@ -157,8 +161,9 @@ impl Partition {
             // from them.
             return;
         }
-        // While the transaction is pending, the old value is correct, but a caller that waits for locks wants
-        // the outcome. The status says nothing about a read that arrived after the check began.
+        // While the transaction is pending, the old value is correct, unless it has listed keys (invariant
+        // 2). But a caller that waits for locks wants the outcome. The status says nothing about a read that
+        // arrived after the check began.
         let is_listing = self.records.is_listing(tx);
         let is_answerable = |blocked: &mut BlockedRead| {
             let tells_value = match status {

@@ -8,7 +8,9 @@
 //! A joined partition's own log is a *mirror* of the shared one: it has the same leader, and is told which of
 //! its entries are decided (`paxos::replica::mirror`). The shared log's *table* has one *row* for each
 //! partition, with its last index. The log *adopts* a partition once all members have that partition's `Join`
-//! entry. A *term* is the time in which this node serves as the shared log's leader under one ballot.
+//! entry. A *term* is the time in which this node serves as the shared log's leader under one ballot. A
+//! member's *standing* is the leader that it knows, its own term if it has one, and whether it is current.
+//! `tend_at` schedules `tend_shared_logs`, which takes the next steps of joins and releases.
 //!
 //! Invariants:
 //! 1. All parts of an entry are applied in one step. An entry of a deposed leader is skipped as a whole.
@@ -82,6 +84,7 @@ impl Replicas {
             self.out = Outbox::default();
         }
         shared.send_messages(ctx, &mut self.out);
+        // The mirrors have no votes of their own, and use the followers' latest ones in this log.
         shared.log.publish_support(id, &mut ctx.process);
         let standing = Standing::of(&shared.log);
         let before = self.sharing.log(id).standing;
@@ -117,6 +120,7 @@ impl Replicas {
                 self.begin_log_change(ctx, partition);
             }
         }
+        // The partitions may begin to lead only if a term has just begun (invariant 2).
         self.update_mirrors(ctx, id, standing.term != before.term);
         if (standing.leader, standing.term) != (before.leader, before.term) {
             self.sharing.tend_at(ctx.now);
@@ -184,6 +188,7 @@ impl Replicas {
             self.sharing.log(id).term.on_decided(index);
             let written_ms = shared.take_written_time(index, &entry);
             let EntryPayload::Shared(op) = &entry.command else { continue };
+            // A deposed leader has created this entry (invariant 1).
             if shared.log.is_stale(&entry) {
                 continue;
             }
@@ -200,6 +205,7 @@ impl Replicas {
             if !shared.log.is_leader() {
                 shared.log.set_work(index, entry.parts().len() * entries::part_cost_bytes(&ctx.config));
             }
+            // This log advances, so it is no sign of trouble that another replica is ahead of it.
             self.sharing.log(id).outrun_since = None;
             match op {
                 SharedOp::Parts(parts) => self.deliver_parts(ctx, id, parts, written_ms),
@@ -252,6 +258,7 @@ impl Replicas {
                 let partition = run[0].partition;
                 let is_taken = match self.all.get_mut(partition) {
                     Some(replica) => run.iter().all(|part| replica.decide_part(part, written_ms)),
+                    // A damaged replica has lost its records, but may still have a log to continue.
                     None => self.decide_in_damaged(partition, run),
                 };
                 if is_taken {
@@ -293,6 +300,9 @@ impl Replicas {
         }
         let is_usable = is_adopted && !replica.is_stopped;
         let chosen: Index = replica.log.chosen();
+        // The partition begins to lead only if it has all its decided parts, and no release of it is
+        // proposed. Otherwise it follows, unless it already leads in this term. It follows nobody while it is
+        // unusable, or while this node is the shared log's leader.
         if term.is_some()
             && may_lead
             && is_usable

@@ -46,6 +46,7 @@ pub(super) struct Repair {
     problem: Diagnostic,
     path: PathBuf,
     id: NodeId,
+    /// The directory's ring, or `None` if no intact record names one.
     ring: Option<RingId>,
     members: Vec<SocketAddr>,
     /// Whether this is a copy, whose original may be running.
@@ -133,13 +134,16 @@ impl Repair {
                 }
                 Ok(RemoveOutcome::IsLive(node)) => {
                     // Until the failure detector has had its time, the live node may be this process before
-                    // its restart.
+                    // its restart. If it stays alive for longer, it is the original of this copy, and keeps
+                    // the id.
                     if self.is_copy && live_since.get_or_insert_with(Instant::now).elapsed() > 3 * dead_after
                     {
                         return info!(%node, "the node that this directory was copied from is running, and stays a member");
                     }
                     format!("node {node} is still in contact with the ring")
                 }
+                // A removal is not final while the members that this node cannot reach could still be
+                // serving.
                 Ok(RemoveOutcome::Pending(_)) => "the unreachable members may be a quorum".to_owned(),
                 Ok(RemoveOutcome::NotReady) => "this node is not in a ring".to_owned(),
                 Err(reason) => reason,

@@ -8,7 +8,8 @@
 //! snapshot, works as in any other membership.
 //!
 //! Invariants:
-//! 1. A log is joined exactly while `led_by` is [`Ballot::SHARED`], so snapshots carry that state.
+//! 1. A log is joined exactly while `led_by`, the ballot whose entries take effect next, is
+//!    [`Ballot::SHARED`]. Snapshots have that ballot, and so carry this state.
 //! 2. Only the entry of a release ends that state.
 //! 3. A joined log has undecided entries only while it leads, and never writes them to disk.
 //! 4. It does not write the decided parts either, because the shared log's records have them. The caller
@@ -39,7 +40,8 @@ pub(super) struct Mirror {
     taken: Index,
     /// The last proposal that a follower may know to be decided.
     pub(super) highest_sent: Index,
-    /// The members whose gateways wait for the proposals after `taken`. See `announce_to`.
+    /// The members whose gateways wait for the proposals after `taken`. The leader tells them when it has
+    /// synced those (`announce_to`).
     pub(super) awaited_by: SmallVec<NodeId, 2>,
 }
 
@@ -181,7 +183,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Appends a part that the shared log has decided. Returns false if this log lacks earlier entries.
+    /// Appends a part that the shared log has decided, unless this log has it already. Returns false if this
+    /// log lacks earlier entries, or is not joined.
     #[inline]
     pub fn decide_part(&mut self, part: &Part<C>) -> bool {
         if part.index <= self.chosen {

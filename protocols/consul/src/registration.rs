@@ -1,5 +1,6 @@
-//! The writes of `/v1/agent` and `/v1/catalog`. Each is decoded into a `RegistryChange` on one *node*,
-//! which is here Consul's word for a machine.
+//! The writes of `/v1/agent` and `/v1/catalog`. Each is decoded into a `RegistryChange` on one *node*, which
+//! is here Consul's word for a machine. Consul's clients expect an agent on their own machine, so `Agent`
+//! describes the machine that a request comes from, whether or not `kvnode agent` runs there.
 
 use crate::body::{self, Members};
 use crate::definition;
@@ -35,7 +36,8 @@ pub(crate) async fn answer(
     let body = body::read_json(body, BODY_BYTES_MAX).await?;
     let mut agent = agent.clone();
     if agent.address.is_none() && agent.is_named && *route == Route::Service {
-        // Behind a proxy, only its heartbeat tells the address of a host.
+        // A proxy may hide the address of a `kvnode agent`. Its heartbeats have stored that in its node's
+        // record.
         let registry = api.catalog().sync_registry().await?;
         agent.address =
             registry.nodes.get(&Id::new(&agent.name, "")).and_then(|node| node.record.address.parse().ok());
@@ -62,10 +64,12 @@ fn refuse_foreign_id(registry: &Registry, caller: &Caller, route: &Route, id: &I
     } else {
         (Kind::Service, "service")
     };
+    // `registry` is the state before the change. Either the ID existed, or the caller's machine has an agent.
     if registry.mod_revision(kind, id).is_some() || registry.host_health(&id.node).is_some() {
         return Ok(());
     }
-    // A machine with a record but no agent is from `catalog/register`, which no agent's route would change.
+    // Another machine is meant if it has the ID, and the caller may read its service. But one with a record
+    // and no agent is from `catalog/register`, which no agent's route would change.
     let is_meant = |machine: &&Arc<Machine>| {
         let other = Id::new(&machine.name, &id.local);
         let owner = registry.owner_of(&other).filter(|_| kind == Kind::Check);
@@ -100,6 +104,7 @@ pub(crate) fn decode(
         Route::Heartbeat(id, Some(status)) => {
             RegistryChange::Heartbeat(id.clone(), *status, params.note.clone())
         }
+        // The path names no status, so the body has it.
         Route::Heartbeat(id, None) => {
             let status = definition::status(members()?)?.ok_or_else(|| malformed("Status is missing"))?;
             RegistryChange::Heartbeat(id.clone(), status, members()?.text("Output")?.to_owned())

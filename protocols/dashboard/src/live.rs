@@ -45,7 +45,7 @@ impl Placement {
         if query == Some("chord") { Placement::Shares } else { Placement::Ranges }
     }
 
-    /// The event's name and data.
+    /// The event's name and data, or `None` if the placement cannot be read now.
     async fn read(self, api: &Api) -> Option<(&'static str, Json)> {
         Some(match self {
             Placement::Ranges => ("ring", formats::status::ring(&api.ring().await.ok()?)),
@@ -74,6 +74,7 @@ pub(super) fn start_stream(dashboard: Arc<Dashboard>, placement: Placement, slot
 /// Omits the member list of a large ring from a state, unless it is due or a member has changed its state.
 #[derive(Debug, Default)]
 struct MemberThrottle {
+    /// The number of states since the list was last sent.
     states: u32,
     last_sent: Vec<[Json; 2]>,
 }
@@ -97,6 +98,8 @@ impl MemberThrottle {
     }
 }
 
+/// Sends the events of one stream. It ends when the viewer leaves, the node cannot report its state, or the
+/// budget has no memory for an event.
 async fn feed(dashboard: &Dashboard, placement: Placement, out: &mpsc::Sender<Bytes>) {
     let send = |name, data: &Json| {
         let charged = dashboard.api.account().attach(event(name, data));

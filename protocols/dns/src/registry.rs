@@ -41,7 +41,8 @@ impl Authority for Registry {
         &self.zone.apex
     }
 
-    /// It waits for a quorum if the query needs the catalog and that is too old.
+    /// Answers from the node's copy of the catalog. If the query needs the catalog and the copy is too old,
+    /// it first waits for a quorum read.
     fn answer<'a>(&'a self, query: &'a Query, local_ip: IpAddr) -> BoxFuture<'a, Answer> {
         Box::pin(async move {
             let mut view = self.catalog.last_known().filter(|view| view.age < self.age_max);
@@ -68,6 +69,8 @@ impl Registry {
         }
     }
 
+    /// `view` is `None` if there is no usable copy of the catalog. The zone calls the closure only for a name
+    /// that needs the catalog, so only those queries count as lookups.
     fn answer_from(&self, view: Option<&View>, query: &Query, local_ip: IpAddr) -> Answer {
         let mut outcome = None;
         let mut answer = self.zone.answer(query, local_ip, |subject| {
@@ -102,6 +105,7 @@ pub(super) fn look_up(view: &View, subject: Subject<'_>) -> Instances {
         }
         Subject::Node(name) => (view.registry.node_names.has_name_below(name), view.registry.is_complete()),
     };
+    // In DNS, a name without records still exists if there is a name below it.
     if has_name_below {
         Instances::OnlyBelow
     } else if view.is_stale() || !is_complete {
@@ -120,8 +124,8 @@ fn registered<'a>(view: &'a View, service: &str) -> impl Iterator<Item = &'a Ins
         .filter(|instance| instance.origin == Origin::Http && instance.status() != Status::Critical)
 }
 
-/// Up to [`RECORDS_MAX`] entries of each IP family. The registry adds as many instances of each family, and
-/// as many with a host name.
+/// Where the selected instances are: up to [`RECORDS_MAX`] entries of each IP family, which have no weight.
+/// The registry adds as many instances of each family, and as many with a host name.
 fn targets(view: &View, selector: &Selector<'_>) -> Targets {
     let (mut targets, tag) = (Targets::default(), selector.tag.as_ref());
     if let Some(service) = view.entries.service(selector.service) {
@@ -134,6 +138,7 @@ fn targets(view: &View, selector: &Selector<'_>) -> Targets {
         let is_passing = instance.status() == Status::Passing;
         let weight =
             instance.service().weights.map(|(passing, warning)| if is_passing { passing } else { warning });
+        // `Err` has a host name in place of an IP address.
         match instance.host() {
             Ok(ip) if by_family[usize::from(ip.is_ipv4())] < RECORDS_MAX => {
                 by_family[usize::from(ip.is_ipv4())] += 1;
@@ -149,6 +154,7 @@ fn targets(view: &View, selector: &Selector<'_>) -> Targets {
         && targets.is_empty()
         && view.instances_of(SERVERS).is_empty()
     {
+        // Each kvnode process that runs health checks has a record under its peer address.
         let servers = view.registry.runners.iter().filter_map(|(id, _)| id.node.parse().ok());
         targets.addresses.extend(servers.take(RECORDS_MAX).map(|address| (address, None)));
     }
@@ -160,6 +166,7 @@ fn targets(view: &View, selector: &Selector<'_>) -> Targets {
 fn node_target(view: &View, name: &str) -> Targets {
     let (mut targets, registry) = (Targets::default(), &view.registry);
     let Some(name) = registry.node_names.spelling_of(name) else { return targets };
+    // `Err` has a host name. It is empty if no address is known, and `add_host` then adds nothing.
     let ip = match registry.nodes.get(&Id::new(name, "")) {
         Some(node) => node.record.address.parse().map_err(|_| node.record.address.as_str()),
         None => {

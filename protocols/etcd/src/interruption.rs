@@ -27,12 +27,14 @@ impl Etcd {
                 Err(status) if had_access || status.code() == Code::Unauthenticated => return status,
                 Err(_) => {}
             }
+            // The user has been given another key space since the call began.
             if self.is_rebound() {
                 // After UNAVAILABLE, clientv3 would resume its watches in the new key space at revisions of
                 // the old one.
                 return Status::permission_denied(DENIED);
             }
             if reloads.changed().await.is_err() {
+                // The permissions can no longer change, so this call never loses its access.
                 return pending().await;
             }
         }

@@ -23,6 +23,7 @@ struct EtcdProtocol(Arc<EtcdEndpoint>);
 
 /// The etcd API on a node's client port.
 pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
+    // The endpoint replaces this caller for each request (see `route`).
     let api = setup.api.on_behalf_of(Caller::UNAUTHENTICATED);
     Ok(Box::new(EtcdProtocol(Arc::new(EtcdEndpoint::new(&api, setup.readiness.clone())))))
 }
@@ -31,6 +32,8 @@ impl Protocol for EtcdProtocol {
     /// The endpoint authenticates callers itself, because etcd has its own headers and errors for that.
     fn route(&self, path: &str) -> Option<Route> {
         EtcdEndpoint::serves(path).then(|| Route {
+            // A public address may always send a health probe, and anything else only if the node requires a
+            // login.
             from_public: if EtcdEndpoint::is_probe(path) { FromPublic::Probe } else { FromPublic::Login },
             has_deadline: true,
             is_cancelled_by_eof: waits_for_a_lock(path),
@@ -52,6 +55,8 @@ impl Protocol for EtcdProtocol {
         kind.filter(|_| self.0.has_fast_path())
     }
 
+    /// Names the tenant of a call on the fast path whose message is still arriving. If its login is invalid,
+    /// it counts for the user `nobody`.
     fn identify(&self, request: &Request<()>, account: &Account) {
         let caller =
             self.0.caller(request.headers(), request.extensions()).unwrap_or_else(|_| Caller::nobody());
@@ -63,6 +68,7 @@ impl Protocol for EtcdProtocol {
         self.0.serve_fast_path(call);
     }
 
+    /// Serves the keep-alives of leases, which are the only stream on the fast path.
     fn serve_stream(&self, call: FastCall<'_, RequestStream>) {
         let caller = match self.0.log_in(call.responder.account(), call.request) {
             Ok(caller) => caller,

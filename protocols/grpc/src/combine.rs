@@ -52,8 +52,8 @@ struct Answers {
     response: BytesMut,
     response_grant: Grant,
     unanswered: usize,
-    /// The memory of each call, and that of all unanswered ones. A call that is stuck must not keep the
-    /// others charged.
+    /// The memory of each call, and that of all unanswered ones. `calls_grant` shrinks to the latter with
+    /// each message, so that a call which is stuck does not keep the others charged.
     call_bytes: Vec<usize>,
     unanswered_bytes: usize,
     calls_grant: Grant,
@@ -79,6 +79,8 @@ impl Answers {
         })
     }
 
+    /// Encodes the answer to the call at `index`, or declines it. The `Finisher` converts the core's reply to
+    /// that call's result.
     fn add(&mut self, index: u32, replied: Result<(Finisher, Reply), ApiError>) {
         self.unanswered -= 1;
         self.unanswered_bytes -= self.call_bytes[usize::try_from(index).expect("a request has few calls")];
@@ -107,8 +109,8 @@ impl Answers {
         message::encode(RESULTS_FIELD, &result, &mut self.response);
     }
 
-    /// The size of a buffer that has room for `bytes` more. It grows in steps, so that the budget is rarely
-    /// asked.
+    /// The size of a buffer that has room for `bytes` more. It starts at `free_bytes`, the size up to which
+    /// the budget counts nothing, and then doubles, so that the budget is rarely asked.
     fn capacity_for(&self, bytes: usize) -> usize {
         let needed = self.response.len().max(PREFIX_BYTES) + bytes;
         needed.next_power_of_two().max(Class::Responses.free_bytes()).max(self.response_grant.bytes())
@@ -155,7 +157,8 @@ fn timeout_of(call: &CombinedCall, of_request: Option<Duration>) -> Option<Durat
 }
 
 impl GrpcApi {
-    /// Submits the calls, and responds with the stream of their answers.
+    /// Submits the calls, and responds with the stream of their answers. The typed stream is `Empty`, because
+    /// `encoded_stream` replaces it with the messages that are encoded here.
     pub(crate) fn combine_calls(
         &self,
         request: Request<CombineRequest>,
@@ -185,6 +188,7 @@ impl GrpcApi {
                     return;
                 }
             }
+            // An `Err` ends the stream with its status, even if that is OK.
             _ = responses.try_send(Err(Status::ok("")));
         });
         Ok(encoded_stream::response(stream))

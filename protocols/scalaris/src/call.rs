@@ -3,6 +3,9 @@
 //! Invariants:
 //! 1. An unknown method, or one with the wrong number of parameters, is [`Call::Unknown`]. A method with
 //!    invalid parameters is a [`CallError`].
+//!
+//! The function of each page returns `None` for an unknown method. The choice between `CallError::invalid`
+//! and `CallError::wrong_shape` follows the way in which Scalaris fails for that parameter.
 
 use crate::api::executor::DELETE_TIMEOUT_MS;
 use crate::api::log::Log;
@@ -355,6 +358,8 @@ fn key(json: &Json) -> Result<String, CallError> {
     Ok(text.clone())
 }
 
+/// Parameters that are not lists are no error of the call. The edit then has `None`, and fails when it runs.
+/// The same holds in `add_on_nr` for a parameter that is not a number.
 fn add_del(add: &Json, del: &Json) -> Result<Edit, CallError> {
     let (Json::Array(_), Json::Array(_)) = (add, del) else { return Ok(Edit::AddDelOnList(None)) };
     Ok(Edit::AddDelOnList(Some((value_of_json(add)?, value_of_json(del)?))))

@@ -1,4 +1,5 @@
-//! Chooses the position of a joining node. It splits one arc between two nodes.
+//! Chooses the position of a joining node on the hash ring. It splits one *arc*, the interval between two
+//! adjacent nodes.
 //!
 //! `jitter` picks among arcs that are about equally good, and shifts the position slightly, so that two nodes
 //! that join at once never get the same one. They may split the same arc. The arcs are more even if one
@@ -19,8 +20,9 @@ use std::collections::BTreeSet;
 /// An arc's neighbourhood has up to this many arcs on each side.
 const NEIGHBOURHOOD_ARCS: usize = 16;
 
-/// The position of a joining node. It halves the arc that, with its neighbourhood, is longest, because
-/// bounded loads spread an arc's partitions over the following nodes.
+/// The position of a joining node. It halves the arc that, with its neighbourhood, is longest. The
+/// neighbourhood counts because a node takes only a bounded number of partitions, and the rest of a long arc
+/// spill over to the following nodes.
 ///
 /// While every partition has a replica in each zone, only the nodes of the new one's zone count: they share
 /// their load with it.
@@ -35,6 +37,8 @@ pub fn choose_balanced_position<'a>(
     let zones: Option<BTreeSet<&Zone>> =
         hash_ring.iter().map(|(_, n)| n.id).chain([new]).map(&zone_of).collect();
     let in_zone: HashRing = hash_ring.iter().filter(|(_, n)| zone_of(n.id) == zone_of(new)).collect();
+    // `zones` is `None` if some node has no zone. The first node of a new zone has no arcs of that zone to
+    // split.
     let is_by_zone = zones.is_some_and(|zones| zones.len() <= copies.count()) && !in_zone.is_empty();
     let arcs = arcs(partitions.space(), if is_by_zone { &in_zone } else { hash_ring });
     // An arc that is d places away counts 1/(d+1)² of its length. The shift keeps the sum from overflowing.

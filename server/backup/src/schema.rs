@@ -1,4 +1,5 @@
-//! The protobuf records of all formats, which are independent of the core's types.
+//! The protobuf records of all formats of backup files, which are independent of the core's types. Format 3
+//! is that of a *partial* backup, which lacks some partitions.
 //!
 //! No record has a repeated or recursive field, so decoding one allocates no more than its length.
 
@@ -92,7 +93,8 @@ impl Header {
         self.link.as_ref().is_some_and(|link| link.number > 0)
     }
 
-    /// Whether the file can be a link of a chain.
+    /// Whether the file can be a link of a chain. It must cover the whole ring, take the ring's records from
+    /// itself or an earlier link, and have all digests.
     pub(crate) fn has_valid_link(&self) -> bool {
         let Some(link) = &self.link else { return false };
         let is_digest = |field: &Bytes| field.len() == 32;

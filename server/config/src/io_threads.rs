@@ -1,4 +1,4 @@
-//! The number of threads that serve client connections.
+//! The number of threads that serve client connections. With 0, the core's thread serves them.
 
 use core::num::NonZero;
 use rustix::process::{Resource, getrlimit};

@@ -1,4 +1,5 @@
-//! Parsed and validated server settings.
+//! Parsed and validated server settings. They are made from `Layers`, which has the text of each setting with
+//! its origin: a flag, a variable, the configuration file or the default.
 
 use super::{CLIENT_PORT, DNS_PORT, Host, Layers, Listen, Origin, PEER_PORT, memory, parse};
 use crate::backup::{BackupSettings, StandbySettings};
@@ -124,6 +125,7 @@ impl Settings {
         crate::paths::check_settings(layers)?;
         let secret = security::secret(layers)?;
         let security = TlsSettings::from_layers(layers, secret.is_some())?;
+        // `get` returns a setting's text and its origin. The text is empty if the setting is off.
         let path = |name: &str| Some(layers.get(name).0).filter(|p| !p.is_empty()).map(PathBuf::from);
         let all = |t: &str, port| {
             // YAML lists arrive separated by spaces or newlines, which no host name contains.
@@ -213,6 +215,7 @@ impl Settings {
         Ok(s)
     }
 
+    /// Checks the settings whose limits depend on each other or on the core.
     fn check(&self, layers: &Layers) -> Result<(), Diagnostic> {
         let ping = ("ping-interval", self.core.ping_interval);
         let (suspect, dead) =
@@ -233,6 +236,8 @@ impl Settings {
             return Err(invalid(layers, "value-bytes-max", cause));
         }
         let is_loopback = |t: &str| t == "localhost" || t.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        // The default address is a loopback one, at which a seed on another machine could not reach this
+        // node.
         if let Listen::Addr(at) = self.listen
             && *layers.get("listen").1 == Origin::Default
             && self.advertise.is_none()
@@ -253,6 +258,8 @@ impl Settings {
         }
         if let Listen::Addr(at) = self.listen {
             let clients = self.client_addr(at);
+            // The two ports collide if they are the same on a common IP address. The port 0 means any free
+            // one.
             let is_present =
                 clients.ip() == at.ip() || clients.ip().is_unspecified() || at.ip().is_unspecified();
             if is_present && clients.port() == at.port() && at.port() != 0 {

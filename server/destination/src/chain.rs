@@ -2,7 +2,8 @@
 //!
 //! A delta starts from the position in the link before it. A position from another copy of the ring would
 //! give wrong data without any error, so the newest link in the destination is never taken on trust. The ring
-//! records each link's [`ChainLinkId`] instead.
+//! records each link's [`ChainLinkId`] instead. The node that has the turn for backups first *opens* the
+//! chain, which checks its files and looks for a fork, and then appends to its *tip*, the last link.
 //!
 //! Invariants:
 //! 1. The caller records a link in the ring before it appends to it, and continues only from
@@ -105,6 +106,7 @@ impl ChainLinkId {
     }
 
     /// The link that the next delta follows, given the last base and the last link that a ring has recorded.
+    /// That is `link`, unless `base` begins a later chain.
     pub fn to_continue(base: Option<ChainLinkId>, link: Option<ChainLinkId>) -> Option<ChainLinkId> {
         base.filter(|base| link.is_none_or(|link| base.sequence() > link.sequence())).or(link)
     }
@@ -191,7 +193,7 @@ impl ChainJob<'_> {
     /// Prepares to append to a link that the ring has recorded. It checks that all links exist, and looks for
     /// a fork.
     ///
-    /// `confirm_claim` fails if another node has taken over.
+    /// `confirm_claim` fails if another node has taken over the turn for backups.
     pub fn open(
         &self,
         id: ChainLinkId,
@@ -204,7 +206,8 @@ impl ChainJob<'_> {
         let own = chains.get(&id.sequence()).unwrap_or(&none);
         let fork = self.find_fork(id, &chains, confirm_claim)?;
         self.discard_interrupted(own);
-        // If the listing has reached a later chain, it has all files of this one.
+        // The listing may have stopped at its limit. It has all files of this chain only if it has reached a
+        // later one.
         if has_more && chains.len() <= 1 {
             return Ok(Opened::Ended(self.broken(format!("it has more than {FILES_LISTED_MAX} files"))));
         }
@@ -298,6 +301,7 @@ impl ChainJob<'_> {
         }
     }
 
+    /// Reads the header of the base and all of the last delta, and checks that they are what the ring wrote.
     fn read_tip(&self, id: ChainLinkId, links: &[StoredChainLink]) -> Result<Tip, Diagnostic> {
         let (Transfer { storage, keys, .. }, base) = (self.transfer, &links[0]);
         let mut header = self.transfer.header(&base.name)?.map_err(|e| e.diagnose(&base.name))?;
@@ -311,6 +315,7 @@ impl ChainJob<'_> {
         }
         let end = header.and_then(|header| ChainEnd::new(&header, id.sha256));
         let end = end.filter(|end| (end.ring(), end.number()) == (self.ring.0, id.number()));
+        // The first of the node's keys is the one for which new backups are encrypted.
         let has_first_key = id.is_encrypted()
             && keys.position_for(&mut storage.read(&base.name)?).map_err(|e| e.diagnose(&base.name))?
                 == Some(0);
@@ -342,12 +347,13 @@ impl ChainJob<'_> {
         let is_forked =
             |chain: &ListedChain| chain.forked_from().is_some() || chain.published.iter().any(is_foreign);
         let Some((&newest, _)) = chains.iter().rfind(|(_, chain)| is_forked(chain)) else { return Ok(None) };
-        // They may be the deltas of this node's successor.
+        // The deltas that look foreign may be those of a node that has taken over from this one.
         confirm_claim()?;
         let (storage, next) = (self.transfer.storage, self.sequence.max(id.sequence()).saturating_add(1));
         let listing = Listing::read(storage, Some(self.ring))?;
-        // A mark after that chain shows that this fork was recorded before, and it must not begin again. The
-        // ring that has taken over still opens its old chain until it has recorded the new base.
+        // A *mark* is a file that records the start or the end of a fork. One after the forked chain shows
+        // that this fork was recorded before, and it must not begin again. The ring that has taken over still
+        // opens its old chain until it has recorded the new base.
         let is_settled =
             listing.last_fork_mark(self.ring, u64::MAX).is_some_and(|mark| mark.sequence > newest);
         let start = fork::record(storage, &listing, self.ring, (!is_settled).then_some(next))?;
@@ -357,6 +363,8 @@ impl ChainJob<'_> {
     /// Removes the parts of interrupted uploads, which are billed and would otherwise stay for as long as the
     /// chain. After a failure, the next opening of the chain tries again.
     fn discard_interrupted(&self, chain: &ListedChain) {
+        // A marker without a file shows an upload that has not ended. One of a later term may still be
+        // running.
         let interrupted = chain
             .files
             .iter()

@@ -26,15 +26,20 @@ const KEEP_ALIVE: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shutdown {
     NotStarted,
+    /// The earlier GOAWAY waits for the socket. A ping follows it.
     SendingNotice,
     AwaitingPong,
+    /// The pong has arrived, and `h2` runs its own shutdown.
     LeftToH2,
 }
 
 pub(super) struct Liveness {
     shutdown: Shutdown,
+    /// The handle for pings, which `h2` gives out only once.
     pings: Option<PingPong>,
+    /// The next check for silence, or after a half-close for a reset.
     timer: Pin<Box<Sleep>>,
+    /// Whether a ping was sent, and nothing was read since.
     is_pinged: bool,
     half_closed_at: Option<Instant>,
 }
@@ -75,7 +80,8 @@ impl Liveness {
         true
     }
 
-    /// Ready with true if the connection must be polled again, and with false if it must be dropped.
+    /// Checks whether the client is still there. Ready with true if the connection must be polled again, and
+    /// with false if it must be dropped: it has been half-closed for too long, or has not answered a ping.
     pub(super) fn poll(
         &mut self,
         connection: &Connection<Inbound, Bytes>,
@@ -83,7 +89,8 @@ impl Liveness {
         context: &mut Context<'_>,
     ) -> Poll<bool> {
         if socket.is_at_eof.get() {
-            // With no response left to send, `h2` may see the end of file, and close the connection.
+            // The socket hides the end of file from `h2`, which would close the connection at once. With no
+            // response left to send, `h2` may see it.
             if !connection.has_streams() && !socket.reports_eof.replace(true) {
                 return Poll::Ready(true);
             }

@@ -12,12 +12,14 @@ use telemetry::recent::{ActivityReport, Name, Shown};
 /// is long or not UTF-8 (`Shown::Prefix`), which needs a permission for everything that begins so.
 fn may_see(caller: &Caller, name: Name<'_>) -> bool {
     let may_read_in = |collection: Shown<'_>, scope: Scope<'_>| {
-        // A prefix of a collection's name grants all of its keys. Any other permission is for the exact name.
+        // A permission for the plain keys with some prefix also covers all collections whose names have that
+        // prefix. Any other permission names one collection, and so needs the whole name.
         caller.may_see_key(collection.start())
             || matches!(collection, Shown::Whole(name) if caller.may(Permission::ReadIn(&Key::new(name.as_bytes()), scope)))
     };
     match name {
         Name::Key(key) => caller.may_see_key(key.start()),
+        // A permission for any part of a collection is enough to see its name.
         Name::Collection(collection) => may_read_in(collection, Scope::Any),
         Name::KeyIn(collection, Shown::Whole(key)) => {
             may_read_in(collection, Scope::Key(&Key::new(key.as_bytes())))
@@ -29,7 +31,8 @@ fn may_see(caller: &Caller, name: Name<'_>) -> bool {
 }
 
 impl Api {
-    /// The watches at this node.
+    /// The watches at this node. `change_watches` counts only those that deliver every change, so the other
+    /// kinds are added.
     pub(crate) fn watchers(&self) -> Watchers {
         let mut watchers = self.info.change_watches.report();
         watchers.plain += self.info.plain_watchers.get();

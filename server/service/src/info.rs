@@ -53,13 +53,14 @@ pub struct ServerInfo {
     pub recent: Arc<RecentActivity>,
     /// The open watches of plain keys.
     pub plain_watchers: Arc<WatcherCount>,
-    /// The watches of every change.
+    /// Statistics of the watches that deliver every change, which `plain_watchers` does not count.
     pub change_watches: Arc<ChangeWatchStats>,
     /// The transport, if there is one.
     pub peers: Option<Arc<Peers>>,
     /// The state of the data directory, if the node has one.
     pub disk: Option<Arc<DiskStats>>,
-    /// Why the node has not yet replaced its damaged or outdated data directory, if it has one.
+    /// Set if the node's data directory is damaged or outdated. The text says why the node has not replaced
+    /// it yet.
     pub repair: Option<watch::Receiver<String>>,
     /// What keeps the node from joining or creating a ring, and what to do about it.
     pub join_obstacle: watch::Sender<Option<String>>,
@@ -122,8 +123,9 @@ impl ServerInfo {
         }
     }
 
-    /// Why the node is alone, if its release or its security settings are the cause. A durable node that
-    /// serves is never locked out, because it has not forgotten its ring.
+    /// Why the node is *locked out*: it is alone because its release or its security settings make all
+    /// handshakes fail. A durable node that serves is never locked out, because it has not forgotten its
+    /// ring.
     pub(crate) fn lockout(&self, status: &NodeStatus) -> Option<String> {
         let is_alone = status.members_alive <= 1 && (self.disk.is_none() || !status.is_serving());
         let cause = self.peers.as_ref().filter(|_| is_alone)?.lockout()?;

@@ -1,4 +1,8 @@
-//! Where keys and ranges of partitions are.
+//! Tells clients which nodes hold a key (`Locate`), and which hold each range of partitions (`Ring`).
+//!
+//! A *piece* is a range of adjacent partitions whose replica in one slot is on the same node, its *owner*.
+//! Chord is the routing protocol that a node falls back on if its member table is stale. `Locate` shows the
+//! path of such a lookup, for information only.
 
 use crate::Api;
 use crate::convert::node;
@@ -35,13 +39,14 @@ fn piece(p: &SlotRange) -> v1::Piece {
 impl Api {
     /// The ranges of the ring and their owners.
     pub async fn ring(&self) -> Result<v1::RingResponse, ApiError> {
+        // Any caller that may read a key may also see this, because it needs it for routing.
         let api = self.for_placement();
         let status = api.node_status().await?;
         let reply = api.call_core(Request::Ring).await?;
         let Reply::Ring(mut partitions) = reply else { return Err(unexpected(&reply)) };
         let (slots, mut copies) = (status.space.factor(), Vec::new());
-        // The ring's number of replicas has changed. `pieces` keeps its original number of slots, and
-        // `copies` shows all replicas.
+        // If the ring's number of replicas has changed, `pieces` keeps the original number of slots, filled
+        // so that most are live exactly where most replicas are. `copies` then shows all replicas.
         if status.replication_factor != slots {
             copies = slot_ranges::merge(&partitions).iter().map(piece).collect();
             partitions.iter_mut().for_each(|view| slot_ranges::fit(&mut view.members, slots.into()));

@@ -1,11 +1,12 @@
 //! The ring's own collection, which holds users, roles, index definitions, the rules of the history, the
 //! state of the backups and the layout.
 //!
-//! The node reads, writes and follows it with its own permissions. The caller has authorized the client.
+//! Each node keeps a *copy* of it, which a `Follower` brings up to date. The node reads and writes the
+//! collection with its own permissions, so callers of this module must have authorized their client.
 //!
 //! Invariants:
-//! 1. Its records, except the layout, count as data when two rings meet, so nothing may write to it unasked
-//!    in an empty ring.
+//! 1. Its records, except the layout, count as data, and a ring with data never gives way to another that it
+//!    meets. So in an empty ring, nothing may write to it unless a user asks.
 //! 2. It is bounded, so that it fits into the header of a backup and can be written when memory is full.
 
 use crate::collections::Collections;
@@ -114,6 +115,7 @@ impl Contents for RingRecords {
         self.revision
     }
 
+    /// The copy always has all keys, because the collection is bounded (invariant 2).
     fn is_complete(&self) -> bool {
         true
     }
@@ -148,7 +150,8 @@ pub struct RecordWrite {
 pub struct RingCollection {
     follower: Follower<RingRecords>,
     started: Once,
-    /// Where the copy is kept up to date. The first request may run on the event loop's thread.
+    /// The runtime in which the follower's task is to run. It is chosen in advance, because the first request
+    /// may run on the event loop's thread.
     runtime: Option<Handle>,
 }
 
@@ -172,12 +175,12 @@ impl RingCollection {
         self.follower.last_known()
     }
 
-    /// The copy, however old it is.
+    /// The copy, however old it is. `None` until the first one is loaded.
     pub(crate) fn copy(&self) -> Option<Arc<RingRecords>> {
         self.follower.subscribe().borrow().clone()
     }
 
-    /// Notifies of each new copy. Unlike [`RingCollection::subscribe`], it does not make the node keep one.
+    /// Notifies of each new copy. Unlike [`RingCollection::subscribe`], it does not start the follower.
     pub(crate) fn copies(&self) -> watch::Receiver<Option<Arc<RingRecords>>> {
         self.follower.subscribe()
     }
@@ -203,6 +206,7 @@ impl RingCollection {
         writes: Vec<RecordWrite>,
     ) -> Result<u64, ApiError> {
         let read = self.sync().await?;
+        // No key has to be unchanged, so the result is never `None`.
         Ok(RingCollection::write_if_unchanged(call, &read, &[], writes).await?.unwrap_or_default())
     }
 
@@ -239,6 +243,7 @@ impl RingCollection {
             (unchanged.iter().map(compare).collect(), writes.into_iter().map(op).collect());
         let txn = Txn { compares, success, failure: Vec::new() };
         let done = call.on_behalf_of(auth::Caller::default()).transact(&Key::new(RING_COLLECTION), txn).await;
+        // The collection is hidden, so errors do not name it.
         let (revision, result) = done.map_err(|error| collection_error(&Key::new(b""), error))?;
         Ok(result.succeeded.then_some(revision))
     }

@@ -70,7 +70,8 @@ impl DataDir {
             result => result.context("lock", &path)?,
         };
         let listing = folder.list()?;
-        // Other programs also have files named `identity`. Ours has a valid header, or segments beside it.
+        // A directory without segments that has unknown files belongs to another program, unless it has our
+        // `identity`. Other programs use that name too, so the file's header must be valid.
         let read_identity = || FileHeader::read(&folder.open(IDENTITY, Access::Read)?);
         if let Some(entry) = listing.foreign_entry()
             && (!listing.has(IDENTITY) || matches!(read_identity(), Err(Error::Damaged(_))))
@@ -135,6 +136,8 @@ impl DataDir {
         if listing.has(IDENTITY) {
             Ok(Some(FileHeader::read(&self.folder.open(IDENTITY, Access::Read)?)?.node))
         } else if listing.has(IDENTITY_PENDING) || listing.segments().is_empty() {
+            // A pending identity shows that the log was being created or deleted, so any segments hold
+            // nothing of value.
             Ok(None)
         } else {
             Err(Damage::new(&self.path().join(IDENTITY), 0, DamageKind::MissingFile).into())
@@ -152,8 +155,8 @@ impl DataDir {
         Wal::new(self.folder.clone(), self.lock.clone(), node, LogState::empty(segment_bytes), segment_bytes)
     }
 
-    /// Passes every batch to `apply` in order, with its end position. Stops at the first damage, and modifies
-    /// nothing. Only one batch is in memory at a time.
+    /// Passes every batch to `apply` in order, with its end position, which counts the bytes of all batches
+    /// up to it. Stops at the first damage, and modifies nothing. Only one batch is in memory at a time.
     pub fn replay<E: Display>(
         &self,
         mut apply: impl FnMut(WriteBatch, u64, Progress) -> Result<(), E>,
@@ -193,6 +196,8 @@ impl DataDir {
     }
 
     fn scan_with(&self, decode: BatchDecoder, mut visit: impl FnMut(Found)) -> Result<Report, Error> {
+        // A scan goes on after a damaged identity file, without knowing which node the segments must belong
+        // to.
         let node = match self.node_id() {
             Err(Error::Damaged(damage)) => {
                 visit(Found::Damage(damage));

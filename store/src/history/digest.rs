@@ -41,8 +41,9 @@ fn loss_field(loss: Loss) -> u64 {
 }
 
 impl History {
-    /// Writes the revision of the rules, and then one item for each rule and its queue, named by the queue's
-    /// position (`place`).
+    /// Writes the revision of the rules with the number of queues ever started, and then one item for each
+    /// rule and its queue. That item is named by the queue's position in `queues`, which the code calls its
+    /// `place`.
     pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         // An item's name includes a collection. These items have none, but the writer still has that of the
         // preceding items.
@@ -65,6 +66,7 @@ impl History {
             ];
             // The floor is the log index after which the queue is complete.
             fields.extend([floor.index, loss_field(floor.loss), queue.id]);
+            // These are the numbers of the first events in the queue's two lists (see `digest_events`).
             fields.extend([queue.spared.first(), queue.events.first()]);
             // A gap is a higher floor for one key, whose events were discarded before those of the other
             // keys.
@@ -76,9 +78,9 @@ impl History {
         Ok(())
     }
 
-    /// Writes one item for each event. Every queue stores its events in two lists, `spared` and `events`. An
-    /// item's name is the position of its list among those of all queues, from 1, and the event's number in
-    /// that list.
+    /// Writes one item for each event. Every queue stores its events in two lists: `spared` has those that a
+    /// trim of hot keys has passed over, and `events` the others. An item's name is the position of its list
+    /// among those of all queues, from 1, and the event's number in that list.
     pub(crate) fn digest_events(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         let [first_place, first_number, _] = from.id;
         for (place, (_, list)) in (1..).zip(self.lists()).filter(|(place, _)| *place >= first_place) {
@@ -97,6 +99,8 @@ impl History {
                     seq,
                 ];
                 let value = event.value.as_ref().map_or(&[][..], |value| value.as_bytes());
+                // An event of a transaction may carry what a watch needs to assemble that transaction. Only
+                // such an event has further fields.
                 match &event.placed {
                     None => to.item(NO_KEY, [place, number, 0], &fields, value)?,
                     Some(placed) => {

@@ -22,7 +22,8 @@ async fn is_etcd(client: &Client, error: &Error) -> bool {
         && !client.etcd_range(RangeRequest::default()).await.is_err_and(|e| is_unknown_call(&e))
 }
 
-/// The id of the ring that a client is connected to.
+/// The id of the ring that a client is connected to. `flag` is `from` or `to`, the option that has named the
+/// node. Only the source of a copy may be etcd, so only its error suggests `etcd://`.
 pub(super) async fn ring_of(client: &Client, flag: &str) -> Result<String, Diagnostic> {
     let ring = match client.status().await {
         Ok(status) => status.ring,

@@ -1,4 +1,5 @@
-//! Holds back an export's output for a pipe until it is complete, so that the export can begin again.
+//! Holds back an export's output for a pipe until it is complete. An export begins again if it loses its
+//! snapshot, and what a pipe has received cannot be taken back.
 //!
 //! Invariants:
 //! 1. What is on disk is in a file without a name, and encrypted with a key that only this process has.
@@ -39,7 +40,8 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// Appends the bytes, or returns false if there is no room for them.
+    /// Appends the bytes. Returns false if there is no room for them, or if no file can be created. The
+    /// caller then stops holding its output back.
     pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<bool> {
         if self.overflow.is_none() {
             if self.start.len() + bytes.len() <= MEMORY_BYTES_MAX {

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! 1. Each record is in exactly one batch, and the records of a batch are in the order of the file.
-//! 2. The records that wait for their batch take less than 17 MiB of keys and values.
+//! 2. The records that wait for their batch take less than 17 MiB of keys and values: 256 KiB in each of the
+//!    64 lanes, and 512 KiB outside them.
 
 use super::batch::Batch;
 use crate::transfer::Record;
@@ -20,7 +21,8 @@ struct BatchLimits {
     bytes_max: usize,
 }
 
-/// These are within the limits of an etcd transaction, in which keys occur twice.
+/// The limits of `Batcher::in_order`. They are within those of an etcd transaction, in which keys occur
+/// twice.
 const IN_ORDER: BatchLimits = BatchLimits { keys_max: 100, bytes_max: 512 << 10 };
 const IN_LANE: BatchLimits = BatchLimits { keys_max: 500, bytes_max: 256 << 10 };
 const LANES: u32 = 64;
@@ -31,7 +33,8 @@ const REPLICAS: u8 = 3;
 const FIRST_RECORDS: u64 = 1000;
 
 pub(super) struct Batcher {
-    /// The first records, the keys of collections, and keys with a TTL, which take one call each.
+    /// The batch for records that go into no lane: the first ones, the keys of collections, and keys with a
+    /// TTL.
     in_order: Batch,
     lanes: Vec<Batch>,
     /// Maps a key to its lane as a ring maps it to its partition.
@@ -56,6 +59,8 @@ impl Batcher {
             } else {
                 (&mut self.in_order, IN_ORDER)
             };
+        // A batch also ends before a record that would make it too large, or that is of another kind than its
+        // others, such as a key of another collection.
         let previous = (!batch.accepts(&record, limits.bytes_max)).then(|| take(batch));
         batch.push(line, record);
         let is_full = batch.len() >= limits.keys_max || batch.bytes() >= limits.bytes_max;

@@ -1,7 +1,8 @@
 //! `services`: lists instances.
 //!
-//! The collection `services` has the healthy instances, including *copies* of those that were registered over
-//! HTTP. `--all` adds the registry, which has their originals and the failing instances.
+//! The collection `services` has an *entry* for each healthy instance. Those of the instances that were
+//! registered over HTTP are *copies*. `--all` adds the registry, which has their originals and the failing
+//! instances.
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
@@ -51,6 +52,7 @@ impl Services {
             let span = Span::prefix(&format!("{}/", name.to_ascii_lowercase()));
             Stale { value: entries, age } = read(self.stale, client.collection(COLLECTION), span).await?;
         }
+        // This registry has no limit on memory, and its revision is unused. Without `--all` it stays empty.
         let mut registry = Registry::new(0, usize::MAX);
         if self.all {
             let records = read(self.stale, client.collection(REGISTRY), Span::prefix(CATALOG_PREFIX)).await?;
@@ -86,6 +88,7 @@ impl Services {
         let key = str::from_utf8(item.key.as_bytes()).ok()?;
         let details =
             item.value.as_ref().map(Details::from_value).filter(|details| !(self.all && details.is_copy))?;
+        // The 0 is the record's size in memory, which nothing counts here.
         Some(Instance::of_entry(key, instance_of(key)?, &Stored::new(details, item, 0)))
     }
 
@@ -109,6 +112,8 @@ impl Services {
     }
 }
 
+/// Reads a span, in the form in which the discovery code decodes items. The age is `None` after a
+/// linearizable read, or if the replica does not know it.
 pub(super) async fn read(
     stale: StaleFlags,
     collection: Collection,

@@ -19,8 +19,11 @@ use std::path::{Path, PathBuf};
 /// Linux follows no more symlinks in one path either.
 const SYMLINKS_MAX: usize = 40;
 
+/// Runs the command on a file, which `KVNODE_USERS` has named if `is_from_variable`, and otherwise `--users`.
 pub(super) fn run(what: UserCommand, path: &Path, is_from_variable: bool) -> Result<Output, Diagnostic> {
     let path = resolve(path);
+    // The listings take the ring's messages. A file's users have no revision, and no columns for roles and
+    // passwords, which the 0 and the `false` below say.
     let message = |(name, entry): (&String, &auth::users_file::UserEntry)| {
         RingUser::from(entry.clone()).to_wire(name, 0)
     };
@@ -39,7 +42,8 @@ pub(super) fn run(what: UserCommand, path: &Path, is_from_variable: bool) -> Res
         UserCommand::Role(_) => return Err(only_in_ring()),
     };
     let target = format!("the users file {}", path.display());
-    // A script that names the file itself may take everything that the command prints for the token.
+    // The note says which file was used. A script that has named the file gets none, because it may take
+    // everything that the command prints for the token.
     if is_from_variable || io::stderr().is_terminal() {
         output.notes.push(format!("in {target}"));
     }
@@ -66,6 +70,7 @@ fn change(edit: &UserEdit, path: &Path) -> Result<Output, Diagnostic> {
     if !edit.is_add() && !file.users.contains_key(name) {
         return Err(unknown(&file, name));
     }
+    // This is `None` before an addition, and after a removal.
     let mut user = file.users.remove(name).map(RingUser::from);
     let output = edit.apply(&mut user)?;
     if let Some(user) = user {

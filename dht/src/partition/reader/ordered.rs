@@ -98,8 +98,8 @@ impl Reader {
                 .as_ref()
                 .is_some_and(|(index, terms)| self.walk_index(slice, state, field, index, terms));
             *work_left = slice.work_left.min(*work_left).saturating_sub(STEP_WORK_BYTES);
-            // The index has served this slice. If it has not, a page that it has begun ends, and a new page
-            // is searched instead.
+            // If an index has served this slice, the plan reports it. Otherwise the span is searched, but
+            // only from the start of a page.
             if let (true, Some((index, _))) = (has_moved, chosen) {
                 filter.name(index, &self.scan, &mut self.page.plan);
                 self.page.plan.indexed_reads += u32::from(is_first);
@@ -114,6 +114,7 @@ impl Reader {
             let (unsearched, first_matches) = (self.scan.span.clone(), PageMerge::new(self.scan.clone()));
             self.source = Source::Search(Box::new(Search { unsearched, first_matches }));
         }
+        // Work on plain keys counts several times, which shortens their slices (see `PLAIN_WEIGHT`).
         let weight = if state.collection.is_some() { 1 } else { PLAIN_WEIGHT };
         let share = work_left.div_ceil(weight);
         let slice = &mut Slice { ctx, filter, step_work_bytes: STEP_WORK_BYTES, work_left: share };
@@ -137,13 +138,14 @@ impl Reader {
             Visited::Plain(state @ KeyView { lock, .. }) if state.is_write_locked() => *lock,
             Visited::Plain(_) | Visited::Collection(_) => None,
         };
+        // Stale reads and snapshots ignore write intents.
         let lock = if self.scan.at == At::Current { lock } else { None };
         let written = lock.and_then(|lock| lock.intent.value()).map(ValueRef::from);
         let [stored, written] = [visited.value(), written].map(|value| {
             let value = value?;
             *work_bytes += value.as_bytes().len();
-            // A locked key's values are filtered here already. Otherwise the gateway would have to read every
-            // key that any transaction has locked.
+            // A locked key's values are filtered here already, unless that takes too long. Otherwise the
+            // gateway would have to read every key that any transaction has locked.
             if lock.is_some() && !slice.is_too_slow(slice.work_of(&self.scan, value)) {
                 *work_bytes += slice.work_of(&self.scan, value);
                 if !slice.matches(&self.scan, value) {
@@ -155,7 +157,8 @@ impl Reader {
         if stored == written { [stored, None] } else { [stored, written] }
     }
 
-    /// Visits a key as the entry with this rank.
+    /// Visits a key. If that adds it to the page, the new entry gets `rank` in place of the key (invariant
+    /// 1).
     fn visit_as(
         &mut self,
         slice: &mut Slice<'_>,
@@ -265,6 +268,7 @@ impl Reader {
                 self.has_read_all = true;
                 return true;
             };
+            // A slice visits at least one key, so that the scan advances.
             if last.is_some() && (slice.work_left == 0 || self.is_full()) {
                 let bound = self.scan.bound_before(&rank);
                 self.scan.advance_to(&bound);
@@ -292,10 +296,12 @@ impl Reader {
             }
             let (mut work_bytes, keys_read) = (slice.step_work_bytes, self.page.plan.keys_read);
             for rank in self.ranks_of(slice, field, (key, &visited), &mut work_bytes).iter().flatten() {
+                // This range shrinks once the page is full, so a later rank is not worth a visit.
                 if search.first_matches.scan().unread().contains(rank) {
                     self.visit_as(slice, state, rank, (key, &visited));
                 }
             }
+            // A key counts once, whether it was visited for none, one or both of its ranks.
             self.page.plan.keys_read = keys_read + 1;
             slice.work_left = slice.work_left.saturating_sub(work_bytes);
         }

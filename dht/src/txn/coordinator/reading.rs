@@ -61,8 +61,10 @@ impl Coordinator {
     /// Chooses what follows the steps: the reply, the commit, or a validation.
     fn on_executed(&mut self) {
         let request = &self.call.request;
-        // With ranges, the keys have to hold at an instant after the last listing, so even a single one is
-        // read again.
+        // The reads need no validation if they have had one, or if there is only one key. A single key is
+        // still read again in two cases. If the transaction has listed ranges, the key has to hold at an
+        // instant after the last listing. With `has_checks`, the client has only named a version, which may
+        // never have been current.
         let is_consistent = !self.log.has_ranges()
             && ((self.log.entries.len() <= 1 && !request.has_checks) || self.log.has_consistent_reads);
         // `log.failed` means that a step has failed, for example a compare-and-set. In a first call, the

@@ -4,9 +4,11 @@
 //! The index is `entries + weight * (registry - 1)`. In a new ring the weight is 1, so that the index has at
 //! most 14 digits. In a ring from an earlier release the weight stays 2^24, so that the index does not fall.
 //!
-//! While the revisions are *small*, an index can be split into the two again. Otherwise they are *large*, as
-//! those from the clock are, and a result has only one valid index at a time: that of its last change, or of
-//! the floor. Neither of those revisions ever falls, so an equal sum shows that both are the same.
+//! A blocking query sends the index of its last response, and waits only if the client has seen the result's
+//! last change. While the revisions are *small*, an index can be split into the two again to find that out.
+//! Otherwise they are *large*, as those from the clock are, and a result has only one valid index at a time:
+//! that of its last change, or of the floor. Neither of those revisions ever falls, so an equal sum shows
+//! that both are the same.
 //!
 //! Invariants:
 //! 1. The index of a response is that of revisions at which its content was current.
@@ -33,6 +35,7 @@ pub(crate) struct Indexing {
 
 impl Indexing {
     pub(crate) fn new(now: Revisions, changed_at: Revisions, floor: Revisions) -> Indexing {
+        // Revisions of the short scale are those of a new ring.
         let is_short = [now.entries, now.registry].map(VersionScale::of) == [VersionScale::Short; 2];
         Indexing { weight: if is_short { 1 } else { REGISTRY_WEIGHT }, now, changed_at, floor }
     }
@@ -59,12 +62,15 @@ impl Indexing {
     /// The lowest revisions among the states up to now that have this index. For example, with the weight
     /// 2^24, the index `5 + 2 * 2^24` gives revision 5 of `services` and revision 3 of the registry.
     fn least(self, index: u64) -> Option<Revisions> {
+        // Several states may have the same sum. That with the highest revision of the registry has the lowest
+        // of `services`, and the reverse.
         let registry_max = self.now.registry.min(index.checked_sub(1)? / self.weight + 1);
         let entries = index - registry_max.saturating_sub(1) * self.weight;
         let registry = index.saturating_sub(self.now.entries).div_ceil(self.weight).saturating_add(1);
         (entries <= self.now.entries).then_some(Revisions { entries, registry })
     }
 
+    /// Whether a client with this index has certainly seen the result's last change.
     fn includes_last_change(self, index: u64) -> bool {
         if self.has_large_revisions() {
             return index == self.of(self.agreed());
@@ -86,7 +92,8 @@ impl Indexing {
         self.includes_last_change(index) || self.is_in_future(index)
     }
 
-    /// Whether a query that does not block may have seen the last change nevertheless.
+    /// Whether a query that does not block may have seen the last change nevertheless. A large index cannot
+    /// be split, so any that is high enough may be from after that change.
     pub(crate) fn is_uncertain(self, index: u64) -> bool {
         self.has_large_revisions() && index >= self.of(self.changed_at)
     }

@@ -59,8 +59,11 @@ impl Keyspace<'_> {
     }
 
     async fn next_change(&self, span: &KeyRange, revision: u64, params: &Params) -> Result<Woken, Error> {
+        // Only a query that accepts data of any age keeps waiting without a quorum (invariant 2).
         let needs_quorum = params.consistency != Consistency::Stale(Duration::MAX);
         let mut watch: Watch = loop {
+            // With `false`, the events have no previous values. If the history does not cover the revision,
+            // here or below, the node cannot tell what has changed, and the caller reads again.
             match self.collections().watch(&self.name, span.clone(), Some(revision + 1), false).await {
                 Ok(watch) => break watch,
                 Err(CollectionError::Failure(_)) if !needs_quorum => sleep(RECHECK_INTERVAL).await,
@@ -99,9 +102,9 @@ impl Keyspace<'_> {
         }
     }
 
-    /// For a query of many records: waits if they have not changed since the client's index. Returns the
-    /// reader for the answer. If the records are still unchanged, it also returns the client's index, which
-    /// the answer repeats.
+    /// For a query of many records: waits if they have not changed since the client's index. With the index
+    /// 0, a query does not block. Returns the reader for the answer. If the records are still unchanged, it
+    /// also returns the client's index, which the answer repeats.
     pub(crate) async fn wait_for_range(
         &self,
         span: &KeyRange,
@@ -113,6 +116,7 @@ impl Keyspace<'_> {
             return Ok((reader, None));
         }
         if reader.has_changed(span, params.index).await? {
+            // One change ends many queries. *Slots* limit how many of them hold a large result at once.
             return Ok((reader.keeping_slot(), None));
         }
         let woken = self.wait(span, reader.revision(), params, authorize).await?;

@@ -18,7 +18,8 @@ fn host_json(host: &HostSummary<'_>) -> Json {
     json
 }
 
-/// One page of the hosts whose name or address has the request's `prefix`, with the worst state first.
+/// One page of the hosts whose name or address begins with the request's `prefix`, with the worst state
+/// first. Its member `whole` is false if the registry exceeds the node's limit, so that hosts may be missing.
 pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let view = reader.catalog(&KeyRange::all()).await.map_err(|e| api_error_json(&e))?;
     let prefix = field(body, "prefix");

@@ -67,7 +67,8 @@ pub(super) fn describe(transcoder: &Transcoder, status: &Status) -> (StatusCode,
     });
     let conflict = |conflict: &v1::Conflict| {
         let kind = transcoder.descriptors().get_message_by_name("kvnode.v1.Conflict")?;
-        // The details of a status have a few kilobytes at most.
+        // Nothing is written around the JSON. No memory is reserved for it, because the details of a status
+        // have a few kilobytes at most.
         let text = transcoder.write(&kind, conflict.encode_to_vec().into(), ["", ""], &|_| Ok(())).ok()?;
         serde_json::from_slice(&text.concat()).ok()
     };
@@ -84,6 +85,8 @@ pub(super) fn members_of_call_errors(encoded: &[u8]) -> Vec<(&'static str, Json)
     members
 }
 
+/// The HTTP status and the line of JSON for an error. `error_code` repeats `code`, so that clients can read
+/// the same member here as in the error of an operation.
 fn error_line(r: &Diagnostic, conflicts: &[Json]) -> (StatusCode, String) {
     let mut error = json!({
         "code": r.code.code, "reason": r.code.reason, "message": r.message, "cause": r.cause, "fix": r.fix,

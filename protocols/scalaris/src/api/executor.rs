@@ -140,7 +140,8 @@ impl<'a> Executor<'a> {
 
     /// Lets the key's leader evaluate the edit, whose store change is `first`. Where the store's semantics
     /// differ from Scalaris', the edit is evaluated here instead, and its result is written unless the key
-    /// has changed. If the key keeps changing, the edit is aborted.
+    /// has changed. That is known in advance for some removals from lists, and otherwise only after the
+    /// leader's refusal (`may_apply`). If the key keeps changing, the edit is aborted.
     async fn edit(&self, key: &str, edit: &Edit, first: Change) -> Result<Outcome, ApiError> {
         let is_evaluated_here = self.equality.needs_stored_list(&first);
         for _ in 0..EDIT_ATTEMPTS_MAX {
@@ -189,6 +190,8 @@ impl<'a> Executor<'a> {
     }
 
     /// Whether an edit that the store refused may apply to the `stored` value with Scalaris' semantics.
+    /// There, a string is a list of characters, so it can be edited as a list, and for Erlang clients it
+    /// equals that list.
     fn may_apply(&self, edit: &Edit, refusal: &ChangeRefusal, stored: &Value) -> bool {
         let is_text =
             transaction::is_text_edited(edit, stored) && !matches!(refusal, ChangeRefusal::TooLarge { .. });
@@ -285,6 +288,8 @@ fn refused_outcome(
     Ok(transaction::refused(edit, &refusal, value, key))
 }
 
+/// The value and version in a reply. The inner error is an outcome that Scalaris has, and the outer one any
+/// other failure.
 fn read_result(key: &str, reply: Reply) -> Result<Result<(Option<Value>, u64), Outcome>, ApiError> {
     if let Reply::Value { value, version } = reply {
         return Ok(Ok((value, version)));

@@ -1,4 +1,9 @@
-//! One pass over a chain, from its last link back to its base.
+//! Merges a chain into one full backup, which the caller reads as a stream of bytes.
+//!
+//! A *pass* reads the links from the last one back to the base, whose number is 0. `Survivors` decides which
+//! entries still exist after the last link, and only those are written. The pass also checks that each link
+//! is the one that its successor names. All passes over a chain share a `Point`, which remembers the last
+//! link as the first pass found it.
 
 use super::survivors::Survivors;
 use super::{BrokenChainLink, Point, broken, open, unlinked};
@@ -14,6 +19,7 @@ use std::rc::Rc;
 
 /// The bytes of the merged backup.
 pub(super) struct Merge {
+    /// What the pass has written and the caller has not read.
     ready: VecDeque<Bytes>,
     /// `None` after the last byte. An error is kept, so that no further read looks like the end.
     pass: Result<Option<Pass>, Diagnostic>,
@@ -33,11 +39,12 @@ struct Pass {
 struct OpenChainLink {
     reader: Reader<'static>,
     header: Header,
-    /// What was read so far.
+    /// The counts of what was read so far, which must equal the link's trailer in the end.
     counted: Trailer,
 }
 
-/// The header of the last link, and the ring's records at that link.
+/// The header of the last link, and the records of the ring's own collection at that link. A delta does not
+/// repeat unchanged records, but names the link whose header has them.
 fn read_start(point: &Point) -> Result<(Header, Bytes), BrokenChainLink> {
     let files = &*point.files;
     let header_of = |n| open(files, n).map(|(_, header)| header).map_err(|e| broken(files, n, &e));
@@ -77,6 +84,7 @@ impl Merge {
                 Ok(None)
             }
             Err(broken) => {
+                // `explain` reads the older links again, so the pass first gives up its memory and its file.
                 let point = Rc::clone(&pass.point);
                 drop(pass);
                 Err(point.explain(broken))
@@ -121,6 +129,8 @@ impl Pass {
             (self.number, self.newer) = (older, link.header);
             return Ok(false);
         }
+        // The base has ended. A delta that has listed an entry as unchanged needs an older link with that
+        // entry.
         let Some(number) = self.survivors.first_unmatched_list() else { return Ok(true) };
         let cause = "it lists a key or lease that the links before it do not hold".to_owned();
         Err(broken(&*self.point.files, number, &FileError::Unlinked(cause)))
@@ -145,6 +155,8 @@ impl Pass {
             let replaced = || FileError::Unlinked("it was replaced while the command was running".to_owned());
             return if is_same { Ok(()) } else { Err(self.broken(&replaced())) };
         }
+        // Until the file's own SHA-256 is known, the expected one stands in, so that only the header is
+        // compared.
         let expected = self.newer.link.as_ref().and_then(|link| link.previous_sha256[..].try_into().ok());
         let end = sha256.or(expected).and_then(|sha256| ChainEnd::new(header, sha256));
         match end.is_some_and(|end| end.is_followed_by(&self.newer)) {

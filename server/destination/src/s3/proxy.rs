@@ -1,4 +1,4 @@
-//! The HTTP proxy that the usual variables select.
+//! The HTTP proxy through which S3 is reached, as `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY` select it.
 //!
 //! Invariant: no error repeats a variable, because it can contain a password.
 //!
@@ -68,7 +68,9 @@ fn intercept(url: &str, exemptions: &str, server: &Uri) -> Option<Intercept> {
     Matcher::builder().all(url).no(exemptions).build_strict().ok()?.intercept(server)
 }
 
-/// `NO_PROXY` in the notation of [`Matcher`], which has no ports, partial wildcards or brackets.
+/// `NO_PROXY` in the notation of [`Matcher`], which has no ports, partial wildcards or brackets. For a server
+/// on port 443, `*.example.com:443` becomes `.example.com`. An entry with another port keeps it, and so
+/// matches nothing.
 fn exemptions(env: &Env, port: u16) -> String {
     let port = format!(":{port}");
     let entries = variable(env, "NO_PROXY").unwrap_or_default().split([',', ' ']).map(|entry| match entry {
@@ -86,7 +88,8 @@ impl Proxy {
         let Some(url) = variable(env, name) else { return Ok(None) };
         let server = if host.contains(':') { format!("http://[{host}]") } else { format!("http://{host}") };
         let server: Uri = server.parse().map_err(|_| format!("{host} is not a host name"))?;
-        // An invalid URL is an error only if the proxy would be used. So a valid one stands in for it here.
+        // An invalid URL is an error only if the proxy would be used. So the exemptions are first tested with
+        // a valid one, `localhost`, in its place.
         if is_loopback(host) || intercept("localhost", &exemptions(env, port), &server).is_none() {
             return Ok(None);
         }

@@ -1,5 +1,8 @@
-//! Parses the text of a request. Each `kvnode.v1.Value`, which may be large, goes straight into its stored
-//! encoding, so only the messages around the values become a tree of JSON.
+//! Parses the JSON text of a request. Each `kvnode.v1.Value`, which may be large, goes straight into its
+//! stored encoding, so only the messages around the values become a tree of JSON.
+//!
+//! For example, `{"key": "a", "value": [1, 2]}` becomes the tree `{"key": "a", "value": 0}`, where 0 is the
+//! position of the encoded list in `Parsed::values`.
 
 use crate::transcoder::VALUE;
 use core::fmt;
@@ -40,7 +43,8 @@ pub(super) fn field_named(kind: &MessageDescriptor, name: &str) -> Option<FieldD
     kind.get_field_by_name(name).or_else(|| kind.get_field_by_json_name(name))
 }
 
-/// What belongs at a place of the text. If something else is there, the conversion reports that later.
+/// What belongs at a place of the text: one message of a kind, or a list or map of them. If something else is
+/// there, the conversion to protobuf reports that later.
 enum Expected {
     Message(MessageDescriptor),
     List(MessageDescriptor),
@@ -48,7 +52,8 @@ enum Expected {
 }
 
 impl Expected {
-    /// What belongs in a member of it, if that has messages.
+    /// What belongs in the member with this name. `None` if the member is unknown or holds no messages, so
+    /// that it can contain no value.
     fn member(&self, name: &str) -> Option<Expected> {
         let field = match self {
             Expected::Message(kind) => field_named(kind, name)?,

@@ -1,5 +1,5 @@
-//! Lets a call that was refused memory wait and try again, while history or watches [make room](super::room)
-//! for it.
+//! Lets a call that was refused memory wait and try again, while the node [makes room](super::room) for it by
+//! discarding history or ending watches.
 
 use super::room::{Awaited, Prospect};
 use super::stall::STALL_TIME;
@@ -10,7 +10,8 @@ use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// By then, the watches that were stalled when a request began to wait have ended.
+/// After this time a wait is *urgent*: the node no longer counts on other calls to end, and frees more. By
+/// then, the watches that were stalled when the wait began have ended.
 const URGENT_AFTER: Duration = STALL_TIME.saturating_add(Duration::from_millis(250));
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -45,6 +46,8 @@ impl RoomWait {
                 }
             }
             let taken = take();
+            // The account remembers the amount that it has last refused, and whether room is being made for
+            // it. Only then is another try worth a wait.
             match account.take_awaited() {
                 Some(awaited) if awaited.prospect == Prospect::Soon && taken.is_err() && !is_late => {
                     let began = self.0.as_ref().map_or_else(Instant::now, |waiting| waiting.began);

@@ -1,5 +1,7 @@
 //! An IO thread's side of its link to the event loop: requests go there in batches, and replies return in
-//! batches.
+//! batches. An *iteration* of the thread runs its ready tasks, and ends by sending their requests as one
+//! batch. *Admission control* (`admission`) limits those requests, and queues the connections that have to
+//! wait.
 //!
 //! Invariants:
 //! 1. The requests of a thread reach the core in the order in which they were submitted.
@@ -83,11 +85,13 @@ impl IoLoop {
         let in_transit = Arc::new(Semaphore::new(IN_TRANSIT_MAX));
         loop {
             if self.admission.borrow_mut().end_iteration() {
-                // The connections that were woken submit first.
+                // Admission control has woken queued connections. They submit first, and another iteration
+                // must follow even if they submit nothing.
                 tokio::task::yield_now().await;
             } else {
                 self.has_unsent.notified().await;
             }
+            // A batch that weighs more than all permits takes just all of them, or it would wait forever.
             let weight = u32::try_from(self.unsent_weight.take().min(IN_TRANSIT_MAX)).unwrap_or(u32::MAX);
             if weight == 0 {
                 continue;

@@ -1,4 +1,6 @@
-//! The sources of a node's certificates: its files, the files of its public certificate, and its secret.
+//! The three sources of a node's certificates: the files of its own certificate and CA, the files of a
+//! *public* certificate for browsers and other clients, and the ring's secret, from which it issues one
+//! itself.
 //!
 //! Invariant: each source is renewed on its own. One that has become invalid keeps its last valid version,
 //! and delays no other.
@@ -118,6 +120,7 @@ impl CertificateSources {
         Ok(sources)
     }
 
+    /// Issues a certificate if the secret has changed or the last one is old, and returns whether it did.
     fn issue_if_due(&mut self, now_s: i64) -> Result<bool, Error> {
         let Some(from) = self.secrets.as_deref().map(LoadedSecrets::current) else { return Ok(false) };
         let is_due = self

@@ -3,7 +3,9 @@
 //!
 //! This module takes the full backups, `deltas` the changes in between, and `proof` checks that they can be
 //! restored. Full backups and deltas each have a turn (`claim`) and a record: `ScheduleRecord` and
-//! `ChainRecord`. An *attempt* here is one node's try at a full backup.
+//! `ChainRecord`. An *attempt* here is one node's try at a full backup. A node's *view* is what it has seen
+//! of those records, and when. It has a *problem* if its last check of the destination has failed, and then
+//! *defers*: it leaves a free turn to the other nodes for a while.
 //!
 //! Invariants:
 //! 1. Nothing is written, to the ring or the destination, until the ring has held client data.
@@ -147,6 +149,7 @@ impl Schedule<'_> {
         loop {
             let (status, ring, records) = self.next_poll().await;
             let tenure = tenure::of(ring, &records);
+            // The first tenure of a line has replaced no ring, and needs no mark.
             if tenure == Tenure::first(ring) || marked == Some(tenure) {
                 // The wait has a limit, because a promotion by a node of release 0.9 does not write the
                 // tenure's record.
@@ -187,12 +190,15 @@ impl Schedule<'_> {
         loop {
             let (status, ring, records) = self.next_poll().await;
             let is_requested = view.requests.is_any_waiting();
+            // A standby saves nothing, nor does a ring that is being restored or was replaced. A request has
+            // already been checked for invariant 1.
             if !is_saving(&status, &records)
                 || !(is_requested || self.api.has_held_data(&records).await.unwrap_or(false))
             {
                 continue;
             }
             let (node, seen) = (status.node.addr.to_string(), view.observe(&records));
+            // With deltas, the chain decides when a new base is due, or only a check of the old one.
             let (kind, interval) = match self.settings.is_continuous {
                 true => {
                     let is_behind = view.unsaved().is_some_and(|unsaved| unsaved > UNSAVED_MAX);
@@ -206,6 +212,7 @@ impl Schedule<'_> {
             // the moment at which it sees that (`Vacancy`).
             let defers = kind != FullBackup::Ordinary && view.has_problem();
             let is_due = vacancy.may_claim(is_due, defers, Instant::now());
+            // A request need not wait until a backup is due, but only until no attempt is running.
             if !is_due && (!is_requested || seen.record.is_running) {
                 continue;
             }
@@ -227,6 +234,7 @@ impl Schedule<'_> {
         }
     }
 
+    /// Makes the attempt that this node has claimed, renews the claim meanwhile, and records the result.
     async fn attempt(
         &self,
         worker: &mut Worker,

@@ -1,8 +1,9 @@
 //! What a caller may do that has permissions for only a part of a collection, or for only some collections.
 //!
-//! The handle checks what a request itself shows. Which keys a lease holds, and which collections exist, is
-//! known only to the ring. So this module reads that with the node's permissions, and then checks or filters
-//! it.
+//! `NodeHandle`, which submits requests to the core, checks the permissions for the keys that a request
+//! names. Which keys a lease holds, and which collections exist, is known only to the ring. So this module
+//! reads that with the node's permissions, and then checks or filters it. It also has the edits of the
+//! registry *admitted*, which checks that they fit into its quota.
 //!
 //! Invariants:
 //! 1. Revoking or renewing a lease, and attaching a key to it, needs write permission for all keys that it
@@ -50,6 +51,7 @@ impl Collections {
         self.handle.caller().authorize(permission).map_err(refused)
     }
 
+    /// A handle with all permissions. The default caller is the node itself.
     fn node_handle(&self) -> NodeHandle {
         self.handle.on_behalf_of(Caller::default())
     }
@@ -72,7 +74,8 @@ impl Collections {
     /// The collections that the caller may read as a whole.
     pub async fn summaries(&self) -> Result<CollectionListing, CollectionError> {
         let caller = self.handle.caller();
-        // Such a caller is refused, because its list would always be empty, as if there were no collections.
+        // A caller that can read no collection as a whole is refused, because its list would always be empty,
+        // as if there were no collections. Asking for all plain keys only produces that refusal.
         if !caller.may_read_whole_collections() {
             let fix = "name a collection that you may read with --collection NAME".to_owned();
             caller
@@ -88,6 +91,8 @@ impl Collections {
 
     /// Checks that an edit fits into its collection, if that is the registry.
     pub(crate) async fn admit(&self, collection: &Key, edit: &CollectionEdit) -> Result<(), CollectionError> {
+        // The node's own edits are not checked, and its handles have no catalog. Neither are edits that only
+        // remove data.
         let Some(catalog) = &self.catalog else { return Ok(()) };
         if !needs_admission(collection) || self.handle.caller().is_node() || edit.is_allowed_when_full() {
             return Ok(());
@@ -109,11 +114,13 @@ impl Collections {
         if leases.is_empty() {
             return Ok(self.handle.request(request).await?);
         }
+        // No prefix is exempt, and each key stands for itself.
         self.check_leases(collection, &leases, None, Key::clone).await?;
         Ok(self.node_handle().request(request).await?)
     }
 
     /// Whether a query is about single leases, and the caller lacks the permission for the whole collection.
+    /// The keys of those leases then decide what it may do and see.
     pub(super) fn depends_on_lease_keys(&self, collection: &Key, query: &Query) -> bool {
         match query {
             Query::Lease(_) | Query::LeaseOutside(..) | Query::LeaseKeysAfter(..) => {
@@ -173,8 +180,8 @@ impl Collections {
         };
         for &lease in leases {
             let mut keys = self.lease_keys(collection, Query::LeaseOutside(lease, prefixes.clone())).await?;
-            // The leader returns only the first key outside the prefixes. If a range allows that key, the
-            // others must be checked too.
+            // The leader returns only the first key outside the prefixes. If the caller may write that key by
+            // another permission, such as one for a range, all keys are read and checked.
             if !keys.iter().all(is_covered) && keys.iter().all(may_write) {
                 keys = self.lease_keys(collection, Query::Lease(lease)).await?;
             }
@@ -188,6 +195,7 @@ impl Collections {
         Ok(())
     }
 
+    /// The keys that a query of one lease returns. A lease that does not exist has none.
     async fn lease_keys(&self, collection: &Key, query: Query) -> Result<Vec<Key>, CollectionError> {
         let result = self.query_as_node(collection, query).await?;
         let QueryData::Lease(view) = result.data else { return Err(CollectionError::UnexpectedReply) };

@@ -1,4 +1,8 @@
-//! A watch on a key range.
+//! A watch on a key range of a collection.
+//!
+//! The node's *hub* follows the collection for all its watches, and puts each new revision into their
+//! *mailboxes*. A watch whose mailbox is full *falls behind*: the hub drops it, and it reads the collection's
+//! history until it has caught up and can subscribe again. Its *cursor* is the revision that it has reached.
 //!
 //! Invariant: every revision that changes the range is delivered completely, exactly once and in order,
 //! across leader changes and however slow the watcher is. Otherwise the watch ends with a compaction error.
@@ -43,6 +47,7 @@ struct Mailbox {
 }
 
 impl WatchListener for Mailbox {
+    /// Returns false if the mailbox or the node's memory has no room, which makes the watch fall behind.
     fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
         let buffer = &mut *self.buffer.lock();
         let bytes = revision.wire_bytes();
@@ -108,6 +113,7 @@ impl Watch {
     pub fn delivered_up_to(&self) -> u64 {
         self.cursor.hub().with_delivery_paused(|up_to| {
             let buffer = self.mailbox.buffer.lock();
+            // The hub's revision counts only if the watch is subscribed, and has nothing left to deliver.
             let is_current = self.cursor.is_live() && buffer.revisions.is_empty() && buffer.behind.is_none();
             self.cursor.delivered_up_to().max(if is_current { up_to } else { 0 })
         })

@@ -1,12 +1,13 @@
 //! Changes of the ring's users and roles.
 //!
-//! Every change rewrites one guard record, on the condition that no other change has done so since it read
-//! the users. Changes are thereby serial, and keep these invariants:
+//! They are records of the ring's own collection. Every change also rewrites the record `GUARD_KEY`, on the
+//! condition that no other change has done so since it read the users. Changes are thereby serial, and keep
+//! these invariants:
 //! 1. A credential belongs to one user.
 //! 2. The roles of a user exist.
 //! 3. No change is stored after the one that takes the permission from its author, however long it has
 //!    waited.
-//! 4. Every member can read and change every record.
+//! 4. No record has a form that some member's release cannot decode.
 
 use super::not_found;
 use crate::Api;
@@ -174,6 +175,7 @@ impl Api {
         edit: impl Fn(&UserRecords) -> Result<UserChanges, E>,
     ) -> Result<v1::ApplyUsersResponse, E> {
         self.authorize_user_management(what).map_err(ApiError::from)?;
+        // Two changes at once at this node would only make one of them start again.
         let turn = self.administration.users.changing.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let records = self.user_records().await?;
@@ -182,6 +184,7 @@ impl Api {
             if !self.may_manage_users() {
                 self.authorize_user_management(what).map_err(ApiError::from)?;
             }
+            // A standby or a demoted ring refuses changes of its users.
             records.0.check_not_following()?;
             let changes = edit(&records)?;
             let names: Vec<String> = changes.users.keys().cloned().collect();
@@ -199,6 +202,7 @@ impl Api {
         records: &UserRecords,
         changes: UserChanges,
     ) -> Result<bool, ApiError> {
+        // Older releases cannot decode a permission for a prefix of collections (invariant 4).
         if changes.has_collection_prefixes() {
             let status = self.on_behalf_of(auth::Caller::default()).node_status().await?;
             check_collection_prefixes(status.durability.feature_level)?;

@@ -104,7 +104,8 @@ impl Records {
         }
     }
 
-    /// Like [`Records::pin`], for a base or a delta. The pin can be read after [`Records::resolve_cut`].
+    /// Like [`Records::pin`], for a base or a delta, but it replaces any earlier pin of that backup. The pin
+    /// can be read after [`Records::resolve_cut`]. Returns `None` if there are too many backups.
     pub fn pin_for_chain_link(&mut self, id: PinId, index: Index) -> Option<PartitionProgress> {
         self.unpin(id.backup);
         let entries = self.pin(id, index)?.entries;
@@ -126,6 +127,7 @@ impl Records {
     ) -> Option<DeltaCursor> {
         let pin_position = self.pins.iter().position(|pin| pin.is_readable(id, index))?;
         page.count_work(SEARCH_BYTES);
+        // Reading the change log may use up the work of several pages, which then have no changes.
         if self.plan_delta(pin_position, since, page)?.is_break() {
             return Some(DeltaCursor::Start);
         }
@@ -161,6 +163,7 @@ struct DeltaReader<'a> {
 impl<'a> DeltaReader<'a> {
     /// Fills the page from `cursor` on. Returns `Continue` if the delta is complete.
     fn read(&mut self, partition: PartitionId, cursor: &DeltaCursor) -> ControlFlow<DeltaCursor> {
+        // This stands in for a collection that was removed since the earlier cut.
         let missing = Collection::default();
         let records = self.records;
         let pin = self.pin;
@@ -242,8 +245,8 @@ impl<'a> DeltaReader<'a> {
         if self.plan.lists_collections() {
             self.page.push(BackupChange::KeepCollection(name.clone()));
         }
-        // The collection may have been replaced, or its quota set. So the delta repeats the quota and lists
-        // the leases.
+        // The plan *restates* a collection that may have been replaced, or whose quota may have been set. The
+        // delta then repeats the quota and lists the leases.
         if self.plan.restates(name) {
             let position = BackupPosition::Quota(name.clone());
             let quota = self.pin.saved.get(&position).cloned().flatten();

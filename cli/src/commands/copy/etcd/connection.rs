@@ -44,7 +44,8 @@ pub(super) struct Connection {
     pub(super) attempt_max: Duration,
 }
 
-/// Whether the server has refused a call for a reason that a retry does not change.
+/// Whether the server has refused a call for a reason that a retry does not change. That includes an outdated
+/// token, whatever its status code, because only a new login helps.
 fn is_definite(status: &Status) -> bool {
     // Only a status that the transport has made has an underlying error.
     let is_from_server = std::error::Error::source(status).is_none();
@@ -166,7 +167,8 @@ impl Connection {
         Diagnostic::new(code, format!("the {} refused a request", self.side), text, fix)
     }
 
-    /// The header of a linearizable read.
+    /// The header of a linearizable read. Without the end of a range, `ALL` is just one key, so the read is
+    /// cheap.
     pub(super) async fn header(&self) -> Result<ResponseHeader, Diagnostic> {
         Ok(self
             .range(RangeRequest { key: ALL.into(), ..RangeRequest::default() })
@@ -179,11 +181,12 @@ impl Connection {
         Ok(self.header().await?.revision)
     }
 
-    /// Only a ring has this call.
+    /// Raises a collection's revision above `above`. Only a ring has this call, and etcd does not.
     pub(super) async fn raise_revision(&self, collection: &str, above: u64) -> Result<u64, Diagnostic> {
         self.client.raise_revision(collection, above).await.map_err(crate::client_error::diagnose)
     }
 
+    /// Reads one page, with a lower limit in each further attempt.
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Diagnostic> {
         let revision = request.revision;
         let limit = AtomicI64::new(request.limit);

@@ -14,6 +14,7 @@ pub fn canonical(term: Term<'_>) -> Option<Vec<u8>> {
     Some(out.0)
 }
 
+/// Appends the canonical form of a term that is nested `depth` levels deep.
 fn put(out: &mut Writer, term: Term<'_>, depth: usize) -> Option<()> {
     if depth > DEPTH_MAX {
         return None;
@@ -26,8 +27,10 @@ fn put(out: &mut Writer, term: Term<'_>, depth: usize) -> Option<()> {
         TermView::Binary(_) => _ = out.raw(term.as_bytes()),
         TermView::Opaque => put_opaque(out, term)?,
         TermView::Tuple(elements) => put_all(out.tuple(elements.len()), elements)?,
+        // The last part is the tail, which the length does not count.
         TermView::ImproperList(parts) => put_all(out.begin_list(parts.len() - 1), parts)?,
         TermView::List(elements) => {
+            // As in Erlang, a list of 1 to 65,535 bytes has the compact form of a string.
             let byte = |element: Term<'_>| u8::try_from(element.small_integer()?).ok();
             if let Ok(length @ 1..) = u16::try_from(elements.len())
                 && elements.clone().all(|element| byte(element).is_some())
@@ -45,6 +48,8 @@ fn put(out: &mut Writer, term: Term<'_>, depth: usize) -> Option<()> {
 
 /// Pids, ports, references and exported functions contain atoms, whose tags vary too.
 fn put_opaque(out: &mut Writer, term: Term<'_>) -> Option<()> {
+    // The head is the tag, and in newer references also a length of two bytes. The atoms follow it, and the
+    // rest is copied, as is all of any other term.
     let (head_bytes, atoms) = match *term.as_bytes().first()? {
         PID | NEW_PID | PORT | NEW_PORT | V4_PORT | REFERENCE => (1, 1),
         NEW_REFERENCE | NEWER_REFERENCE => (3, 1),

@@ -51,7 +51,8 @@ impl Requests {
         Requests(Mutex::new(core::mem::take(&mut *self.0.lock())))
     }
 
-    /// The strongest occasion among the requests, or that of the schedule if there are none.
+    /// Why the next attempt is made. Taking over a forked destination outranks an ordinary request. Without
+    /// requests, the schedule is the occasion.
     pub(super) fn occasion(&self) -> Occasion {
         self.0.lock().iter().map(|(occasion, _)| *occasion).max().unwrap_or_default()
     }
@@ -62,12 +63,13 @@ impl Requests {
 }
 
 impl Api {
-    /// Saves the ring to this node's `--backup-to`. The stream ends with an error, or with the only message
-    /// that names a file.
+    /// Saves the ring to this node's `--backup-to`. The stream has an empty message for each
+    /// `PROGRESS_INTERVAL` of waiting. It ends with an error, or with the only message that names a file.
     pub async fn save_backup(
         &self,
         request: SaveBackupRequest,
     ) -> Result<BoxStream<'static, Result<SaveBackupResponse, ApiError>>, ApiError> {
+        // The empty prefix stands for all keys.
         self.handle.caller().authorize(Permission::Read(&[]))?;
         self.handle.caller().authorize(Permission::Administer("backup"))?;
         let node = self.on_behalf_of(Caller::default());
@@ -92,6 +94,8 @@ impl Api {
         }
         // This fails outside a ring, and while the ring is closed for a restore.
         self.first_keys(1).await?;
+        // A backup writes records, which would make an empty ring count as one with data. The members' counts
+        // of keys may not show a recent write yet, so `has_contents` also looks for one.
         if !self.has_held_data(&*self.ring_collection.sync().await?).await? && !self.has_contents().await {
             let fix = "write something first; if you expected data, check --endpoint";
             return Err(refused(errors::BACKUP_NOT_FOUND, "the ring has never held any data", fix));
@@ -108,6 +112,7 @@ impl Api {
         match self.info.shutdown.run_until_cancelled(timeout(PROGRESS_INTERVAL, answer)).await {
             Some(Ok(Ok(outcome))) => Ok(Some(outcome?)),
             Some(Err(_)) => self.ring_collection.sync().await.map(|_| None),
+            // The request was dropped without an answer, or the node is shutting down.
             Some(Ok(Err(_))) | None => Err(closed(HandleError::NotSubmitted)),
         }
     }

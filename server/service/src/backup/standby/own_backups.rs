@@ -12,8 +12,8 @@ use destination::listing::Listing;
 use errors::Diagnostic;
 use errors::text::shell_word;
 
-/// Fails unless `newest` is later than what this site has saved. `own` is the tenure of a demoted ring. It
-/// blocks.
+/// Fails unless `newest`, the source's last restore point, is later than what this site has served or saved.
+/// `own` is this ring's tenure if it was demoted. It blocks the thread while it lists the destination.
 pub(super) fn check(
     api: &Api,
     settings: &StandbySettings,
@@ -32,10 +32,12 @@ pub(super) fn check(
     let mut lines = newest.lines.clone();
     if let Some(own) = own {
         lines = lines.with(own);
+        // The source still has this ring's own backups, or those of an earlier tenure of its line.
         if newest.ring == own.ring || newest.tenure < own && lines.related(own.ring).contains(&newest.ring) {
             return Err(behind("this ring has served since".to_owned(), String::new()));
         }
     }
+    // Only a destination other than the source can have newer backups.
     let Some(backup) =
         api.info.settings.backup.as_ref().filter(|backup| backup.location != settings.location)
     else {
@@ -45,9 +47,11 @@ pub(super) fn check(
     let listing = Listing::read(&*storage, None)?;
     let (saved, lines) = (listing.restorable(&*storage)?, lines.merged(&listing.lines()));
     let related = lines.related(newest.ring);
+    // This is the last backup of each ring in this site's destination.
     let of_rings = saved.chunk_by(|a, b| a.ring == b.ring).filter_map(<[_]>::last);
-    // Rings that the marks of their tenures relate are ordered by those (`destination::line`). Others, such
-    // as those of release 0.9, can be ordered only by when they last served.
+    // Rings of one line are ordered by their tenures, which they mark in the destination
+    // (`destination::line`). Others, such as those of release 0.9, can be ordered only by when they last
+    // served. That guess is not made if the user has named the source's ring (`settings.ring`).
     let newer =
         of_rings.filter(|last| last.ring != newest.ring).find(|last| match related.contains(&last.ring) {
             true => lines.tenure_of(last) > newest.tenure,
@@ -61,7 +65,8 @@ pub(super) fn check(
     Err(behind(format!("{} has newer ones, of {}", backup.location, newer.ring), fix))
 }
 
-/// Adds to the error of a source without backups that this site has some of its own. It blocks.
+/// Adds to the error of a source without backups that this site has some of its own. It blocks the thread
+/// too.
 pub(super) fn mention(api: &Api, mut error: Diagnostic) -> Diagnostic {
     let Some(backup) = &api.info.settings.backup else { return error };
     let has_backups = || -> Result<bool, Diagnostic> {

@@ -1,5 +1,8 @@
 //! Decides what an undo does to each key, and builds its edits.
 //!
+//! An undo writes back the values that a revision of a collection has replaced. It skips the keys that have
+//! changed since, and those of locks, of Consul's sessions and of leases that have ended.
+//!
 //! A *record* here is a stored key of the collection. Usually a client's key is one record, but a key of
 //! Consul's API has several (`consul_keys::layout`), which are undone or skipped together. Each changed
 //! record has a `Step`, and its *place* is its position in `Plan::steps`.
@@ -64,6 +67,7 @@ pub(super) fn records_beside(record: &Key, is_consul: bool) -> Vec<Key> {
     if is_consul { [Kind::Value, Kind::Lock, Kind::Meta].map(|kind| kind.of(&key)).into() } else { vec![key] }
 }
 
+/// For each event, why it must not be undone, if so. `leases` are those that still exist.
 fn skip_reasons(
     events: &[KeyEvent],
     leases: &BTreeSet<LeaseId>,
@@ -197,8 +201,8 @@ impl Plan {
         }
     }
 
-    /// Takes the keys that were changed between the revisions to undo. They have changed, whatever their
-    /// values are now.
+    /// Takes the keys that another revision has changed between two of those to undo. They count as changed,
+    /// whatever their values are now.
     pub(super) fn observe_interrupted(&mut self, keys: BTreeMap<Key, u64>) {
         for (key, revision) in keys {
             if self.records_beside(&key).iter().any(|record| self.pending.contains_key(record)) {
@@ -219,8 +223,8 @@ impl Plan {
         keys
     }
 
-    /// The size of the edits: unlimited if one edit of `edit_bytes_max` holds the whole undo, and may change
-    /// that many keys.
+    /// The size of each edit. It is `usize::MAX` if the whole undo fits into one edit, both in bytes and in
+    /// keys.
     pub(super) fn part_bytes(&self, edit_bytes_max: usize) -> usize {
         let has_few_keys = ring::to_u64(self.pending.len()) < KEYS_MAX;
         if has_few_keys && self.pending().map(Step::wire_bytes).sum::<usize>() <= edit_bytes_max {
@@ -253,7 +257,8 @@ impl Plan {
             }
             bytes += self.steps[place].wire_bytes();
         }
-        // The check for overlapping writes takes quadratic time if puts follow deletions.
+        // Deletions go last, because the store's check for overlapping writes takes quadratic time if puts
+        // follow them.
         part.sort_by_key(|places| places.iter().all(|place| self.steps[*place].event.previous.is_none()));
         (!part.is_empty()).then_some(part)
     }
