@@ -31,8 +31,11 @@ impl RemoteZone {
         RemoteZone { client, zone, apex }
     }
 
+    /// Asks one node, and further ones if it is slow or answers SERVFAIL. `local_ip` is the address at which
+    /// the query has reached the agent. `None` if no node gives another answer in time.
     async fn ask(&self, query: &Query, local_ip: IpAddr) -> Option<Answer> {
-        // The id decides the order of the records, and EDNS carries the mark of a stale answer.
+        // The node orders the records by the query's id, so the client's id is passed on. EDNS is always
+        // asked for, because it carries the mark of a stale answer.
         let mut message = Message::new(query.header.id, MessageType::Query, OpCode::Query);
         message.add_query(query.question.clone()?).set_edns(Edns::new());
         let request = Request::post(PATH)
@@ -43,6 +46,7 @@ impl RemoteZone {
             .ok()?;
         let decode =
             |body: &[u8]| Some(Answer::decode(body)).filter(|answer| answer.code != ResponseCode::ServFail);
+        // `u16::MAX` is the size of the largest DNS message.
         timeout(LOOKUP_TIMEOUT, self.client.send_hedged(&request, HEDGE_DELAY, u16::MAX.into(), decode))
             .await
             .ok()?

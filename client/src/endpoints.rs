@@ -37,7 +37,7 @@ pub(crate) struct Endpoints {
 
 #[derive(Debug)]
 struct Endpoint {
-    /// Connects to whichever address answers.
+    /// The endpoint as a single node, which has no fixed addresses and connects to whichever one answers.
     any: Arc<Node>,
     /// Whether it is a host name whose addresses become separate nodes.
     is_expanded: bool,
@@ -78,8 +78,9 @@ impl Endpoints {
         self.given.iter().any(|endpoint| endpoint.is_expanded)
     }
 
-    /// Connects to the first node that answers, and puts those before it on cooldown. Returns a node of the
-    /// first endpoint, even if another has answered, for the calls that never fail over.
+    /// Connects to the first node that answers, and puts those before it on cooldown, so that calls try them
+    /// last. Returns a node of the first endpoint, even if another has answered, for the calls that never
+    /// fail over.
     pub(crate) async fn connect(&self) -> Result<Arc<Node>, Error> {
         let attempts = self.given.iter().map(|endpoint| self.connect_to(endpoint)).collect();
         let connected = net::first_success(STEP_TIMEOUT, attempts).await.map_err(merge)?;
@@ -142,8 +143,10 @@ impl Endpoint {
     /// Drops the nodes that have lost an address, and adds nodes for the new addresses. A node gets one
     /// address of each family: a dual-stack host is one node, and this machine may reach only one family.
     fn update(&self, addresses: &[SocketAddr]) {
+        // An empty result must not leave the endpoint without a node (invariant 1).
         let Some(first) = addresses.first() else { return };
         let mut nodes = self.nodes.lock();
+        // This also drops `any`, which has no addresses.
         nodes.retain(|node| {
             !node.addresses().is_empty() && node.addresses().iter().all(|a| addresses.contains(a))
         });

@@ -38,6 +38,7 @@ pub(crate) struct Retries<'a> {
     attempt_max: Duration,
     /// The number of the current attempt, from 0.
     attempt: usize,
+    /// How many attempts have timed out.
     timeouts: usize,
     /// The number of configured endpoints when the latest attempt began.
     endpoints: usize,
@@ -117,6 +118,7 @@ impl<'a> Retries<'a> {
         )
     }
 
+    /// The connection to a node. `confirm` and `confirm_again` first check that the node is ready.
     async fn connect(&mut self, node: &Arc<Node>) -> Result<Channel, Error> {
         self.endpoints = self.client.0.endpoints.count();
         let channel = node.channel().await?;
@@ -125,6 +127,8 @@ impl<'a> Retries<'a> {
         if self.effect != Effect::Read && is_late {
             node.confirm_again(channel).await
         } else if self.effect == Effect::Write && self.endpoints > 1 {
+            // A write that a silent node has received cannot fail over, because its outcome is unknown. Once
+            // all other endpoints were tried, even a node that fails the check gets the write.
             node.confirm(channel, self.attempt + 1 >= self.endpoints).await
         } else {
             Ok(channel)
@@ -144,14 +148,16 @@ impl<'a> Retries<'a> {
         FailedAttempt { error, is_safe_to_retry: is_repeatable, is_connection: true }
     }
 
-    /// Records a failure, and returns the pause before the next attempt, if there is one.
+    /// Records a failure, and returns the pause before the next attempt. `None` ends the call.
     fn pause_after(&mut self, sending: &Sending, failed: FailedAttempt) -> Option<Duration> {
         if failed.error.is_no_quorum() {
             self.refusal_took = Some(sending.sent.elapsed());
         }
         self.not_ready_took = failed.error.is_not_ready().then(|| sending.sent.elapsed());
+        // After a connection's failure, the remaining endpoints are tried without a pause.
         let has_untried = failed.is_connection && self.attempt < self.endpoints;
         let pause = match self.attempts.fail(&sending.node, failed, sending.token.as_ref()) {
+            // The token file has a new token, so the same attempt is made again.
             Next::Repeat => return Some(Duration::ZERO),
             Next::Retry | Next::TryOthers if has_untried => Some(Duration::ZERO),
             Next::Retry => Some(self.attempts.next_pause()),
@@ -159,7 +165,8 @@ impl<'a> Retries<'a> {
         };
         let is_at_endpoint =
             self.client.0.endpoints.nodes().iter().any(|endpoint| Arc::ptr_eq(endpoint, &sending.node));
-        // The failure of a routed attempt says nothing about the node at the cursor.
+        // Attempts go to the node at the client's cursor, which moves on after a failure. But a first attempt
+        // may be routed to the node of its key instead, and then says nothing about the node at the cursor.
         let is_routed = self.attempt == 0 && !is_at_endpoint;
         if !is_routed {
             self.client.0.cursor.fetch_add(1, Ordering::Relaxed);

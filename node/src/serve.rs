@@ -33,8 +33,8 @@ async fn flush_log(log: WorkerGuard) {
 const FILES_MIN: u64 = 32;
 /// Address space that the allocator and the minimum number of threads reserve, used or not.
 const ADDRESS_SPACE_BYTES_MIN: u64 = 500 << 20;
-/// What each IO thread adds to these two. A thread opens four files, which may be only half of the files that
-/// are not available to clients.
+/// What each IO thread adds to those two minimums. A thread opens only four files. It needs a higher limit
+/// because clients get a part of the limit, and the threads may take only half of the rest.
 const IO_THREAD_FILES: u64 = 16;
 const IO_THREAD_ADDRESS_SPACE_BYTES: u64 = 128 << 20;
 

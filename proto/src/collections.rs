@@ -111,9 +111,10 @@ fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
     Ok(Compare { span: named_span(wire.span)?, relation, target })
 }
 
-/// Gives the puts of an edit that have this TTL in seconds their new lease.
+/// Returns the lease for an edit's puts that have this TTL in seconds.
 pub type LeaseForTtl<'a> = &'a mut dyn FnMut(u32) -> LeaseId;
 
+/// In the result, a value or a lease of `None` keeps the key's current one.
 fn put(wire: v1::PutItem) -> Result<Put, WireError> {
     Ok(Put {
         key: key(&wire.key),
@@ -124,6 +125,8 @@ fn put(wire: v1::PutItem) -> Result<Put, WireError> {
 }
 
 fn operation(wire: v1::EditOperation, lease_for: LeaseForTtl<'_>) -> Result<Op, WireError> {
+    // A put with a TTL comes in `put_for` instead of `kind`. The TTL becomes a lease, so the put can neither
+    // name a lease nor keep one.
     if let Some(v1::PutItemFor { put: item, ttl_seconds }) = wire.put_for {
         let item = put(item.ok_or(WireError::BadTtl)?)?;
         if wire.kind.is_some() || ttl_seconds == 0 || item.lease != Some(LeaseId::NONE) {

@@ -1,5 +1,8 @@
 //! `lock`: runs a command while holding a lock.
 //!
+//! This process renews the lock's lease. A second process, the *guard* (`crate::child`), starts the command
+//! and stops it at a deadline, even if this process hangs. Each renewal moves that deadline.
+//!
 //! Invariant: the command's whole process tree is gone before the lock is released, and before its lease can
 //! expire.
 
@@ -66,7 +69,7 @@ async fn stopped_as_init() -> Exit {
     }
 }
 
-/// Why the command could not run to its end.
+/// Why the command could not run to its end: the lease came too close to its end, or the lock was taken away.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
     NotRenewed,
@@ -102,7 +105,9 @@ impl Lock {
         format!("{user}{host}, pid {}: {}", std::process::id(), program.display())
     }
 
-    /// An ordinary wait is reported only to a terminal, since cron would mail every line.
+    /// Says why the lock is not free yet. An ordinary wait is reported only to a terminal, since cron would
+    /// mail every line. `is_data` means that the key in the way belongs to no lock and may never go away,
+    /// which always gets a warning.
     fn explain_wait(&self, Blocker { is_data, cause, fix, .. }: &Blocker) {
         let waiting = format!("waiting for the lock \"{}\": {cause}", key_text(&self.name));
         if *is_data {
@@ -144,6 +149,7 @@ impl Lock {
         let result = self.hold(&lock).await.and_then(|held| held.map_err(|loss| self.lost(loss, ttl)));
         match timeout_at(lock.lease().expires_at(), lock.unlock()).await {
             Ok(Ok(())) => {}
+            // The error in `result` matters more than a failed release.
             _ if result.is_err() => {}
             Ok(Err(e)) => print_stderr(format!("cannot release the lock, which will expire instead: {e}")),
             Err(_) => print_stderr("cannot release the lock, which will expire instead: no node answers"),
@@ -154,7 +160,8 @@ impl Lock {
     /// Runs the command. No process of it is left when this returns.
     async fn hold(&self, lock: &client::Lock) -> Result<Result<Exit, Loss>, Diagnostic> {
         let lease = lock.lease();
-        // After a failover in the queue, the lease may be too close to its end to start on.
+        // If a failover has delayed renewals during the wait for the lock, the lease may be close to its end.
+        // The command starts only once half of the TTL is left.
         tokio::select! {
             biased;
             _ = lease.renewed_past(Instant::now() + lease.ttl() / 2) => {}

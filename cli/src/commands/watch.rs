@@ -127,7 +127,7 @@ impl Watch {
         let every_change = self.every_change(kv, filter.clone());
         let positions: Vec<Vec<u8>> =
             self.position.iter().map(|token| decode_position(token)).collect::<Result<_, _>>()?;
-        // A watch stays of the kind that its position is from.
+        // A resumed watch keeps the kind that has printed its position, so it never falls back to the other.
         let is_resumed = !positions.is_empty();
         let may_use_history = !self.latest && positions.iter().all(|position| is_of_every_change(position));
         if every_change.is_requested || may_use_history {
@@ -241,11 +241,14 @@ impl Watch {
             needs_position |= !changes.events.is_empty();
             let position =
                 (changes.has_new_position && core::mem::take(&mut needs_position)).then(|| watch.position());
+            // Only a script that resumes from printed positions is owed one. The watch does not wait for it
+            // while initial values are being listed or partitions are unreachable.
             owes_position = format == Format::Json
                 && !self.position.is_empty()
                 && needs_position
                 && !changes.is_listing
                 && changes.partitions_unreachable == 0;
+            // A new number of unreachable partitions is printed even without events.
             let has_reach_changed = warn_of_reach(&mut unreachable, changes.partitions_unreachable);
             if !changes.events.is_empty() || position.is_some() || has_reach_changed {
                 printer.print_keys(&changes, position)?;

@@ -24,14 +24,16 @@ struct ReservedRange {
     started_us: u64,
     /// When the transaction's turn ends.
     until: Time,
-    /// Whether that turn lasts longer than `lock_age_max`.
+    /// Whether that turn lasts longer than `lock_age_max`. Only such a *long* turn still delays a commit that
+    /// is overdue (`partition::reservations`).
     is_long: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct ReservedRanges {
     ranges: Vec<ReservedRange>,
-    /// The latest time of the logical clock that a reservation has brought. Later writes count as younger.
+    /// The latest time of the logical clock that a reservation has carried here. Writes that arrive
+    /// afterwards count as younger than the reserving transactions.
     pub(crate) clock_us: u64,
 }
 
@@ -59,8 +61,9 @@ impl ReservedRanges {
         }
     }
 
-    /// The start of the youngest transaction that has reserved the key and has started before `before_us`.
-    /// With `needs_long_turn`, only the long turns count.
+    /// The start of the youngest transaction that has reserved a range with this key, among those that
+    /// started before `before_us`. With `needs_long_turn`, only the long turns count. `None` if no such
+    /// reservation exists.
     #[inline]
     pub(crate) fn last_before(&self, key: &Key, before_us: u64, needs_long_turn: bool) -> Option<u64> {
         let is_in_the_way = |range: &&ReservedRange| {

@@ -26,12 +26,15 @@ impl Gateway {
         let Some(pending) = self.get(op_id) else { return };
         let deadline = ctx.config.operation_deadline;
         let allowed = Duration::from_millis(pending.queue_wait_ms.into()).min(ctx.config.turn_max());
+        // Only renewals let a read outlast the usual deadline, and a leader of an older release has none.
         let renews = allowed > deadline && ctx.peer_has(leader, Capability::RenewedReservations);
         if pending.queued_attempt == 0 {
-            // The first notice sets the end: at 75 to 95 % of the allowed time, or without renewals at 50 to
-            // 90 % of the usual timeout. It is random, so that the clients of reads that were queued together
-            // do not all call again together.
+            // No attempt was queued before, so this first notice sets the read's end: at 75 to 95 % of the
+            // allowed time, or without renewals at 50 to 90 % of the usual timeout. The end is random, so
+            // that the clients of reads that were queued together do not all call again together.
             pending.timeout = if renews {
+                // `timeout` is the usual deadline less the time that the request spent before it got here.
+                // That time is taken from the allowed time too.
                 let left = allowed - deadline + pending.timeout;
                 left * 3 / 4 + ctx.random_wait(left / 5)
             } else {

@@ -1,4 +1,5 @@
-//! The parameter `filter`. It is applied to the JSON of each element of a list.
+//! The query parameter `filter` of Consul's API: an expression that is tested against the JSON of each
+//! element of a response's list. Clients choose the expression, so its memory and CPU time are bounded.
 
 use crate::params::Params;
 use errors::Diagnostic;
@@ -52,6 +53,8 @@ impl ListFilter {
                 let (message, fix) = ("the filter is too complex", "use fewer comparisons");
                 return Err(Diagnostic::new(errors::EXPRESSION_MALFORMED, message, cause, fix));
             }
+            // `charge` moves the call to another thread once its total work is large. Other tasks get a turn
+            // before each expensive element, and from time to time between cheap ones.
             offload::charge(work_bytes).await;
             if work_bytes > offload::INLINE_PARSE_BYTES_MAX {
                 tokio::task::yield_now().await;

@@ -1,4 +1,5 @@
-//! Lists plain keys by prefix, a page at a time and in key order.
+//! Lists plain keys by prefix for the dashboard, a page at a time and in key order. If the request allows it,
+//! the listing falls back to stale reads when no quorum answers (`fallback`).
 //!
 //! Invariants:
 //! 1. Partitions that a stale listing could not reach are counted, never skipped silently.
@@ -52,7 +53,7 @@ pub(super) async fn page(api: &Api, body: &Json) -> Answer {
         ..ScanQuery::default()
     };
     let read = |staleness: Option<Staleness>| async move {
-        // A stale listing may skip partitions that it cannot reach.
+        // A stale listing may skip partitions that it cannot reach. The empty set makes it try all of them.
         let partial = staleness.map(|_| PartitionSet::default());
         let page = api.scan(&ScanQuery { staleness, partial, ..query.clone() }).await?;
         Ok(Stale { age: page.age, value: page })
@@ -62,8 +63,10 @@ pub(super) async fn page(api: &Api, body: &Json) -> Answer {
     let mut entries: Vec<Json> =
         page.found.iter().map(key_json).chain(page.folders.iter().map(folder)).collect();
     entries.sort_by(|a, b| a["key"].as_str().cmp(&b["key"].as_str()));
+    // A slow scan can end a page without any entry. The next page then starts at the same cursor.
     let last = entries.last().and_then(|entry| entry["key"].as_str()).or(after);
     let next = page.next.as_ref().map(|_| last.map(|key| format!("{CURSOR_MARK}{key}")).unwrap_or_default());
+    // The progress of a listing is not measured, so `percent` only tells whether this page is the last.
     let (percent, unseen) = (if next.is_some() { 0 } else { 100 }, page.missing.iter().count());
     Ok(fallback.label(json!({ "keys": entries, "next": next, "percent": percent, "parts_unseen": unseen })))
 }

@@ -1,4 +1,5 @@
-//! The users and roles that are in force at this node. They come from its own copy, so they need no quorum.
+//! Lists the users and roles that are in force at this node, for the dashboard. They come from the node's own
+//! copy, so listing them needs no quorum.
 //!
 //! Invariants:
 //! 1. Only a caller who may manage users sees them.
@@ -14,7 +15,7 @@ use serde_json::{Value as Json, json};
 use service::Api;
 use std::sync::Arc;
 
-/// `None` if the node requires no login.
+/// All users and roles, if the caller may see them. `None` if the node requires no login.
 async fn listing(api: &Api) -> Result<Option<UserListing>, JsonResponse> {
     let access = Arc::clone(&api.info().access);
     if access.has_users() {
@@ -48,6 +49,7 @@ pub(super) async fn users(api: &Api, body: &Json) -> Answer {
     let found: Vec<_> = all.filter(|((name, _), _)| name.starts_with(field(body, "prefix"))).collect();
     let mut page = paging::page(body, &found, |((name, source), user)| user_json(name, *source, user))?;
     page["requires_login"] = json!(listing.is_some());
+    // Without a copy of the users that are stored in the ring, the list has only the node's local ones.
     page["whole"] = json!(listing.is_none() || api.info().access.has_ring_users());
     Ok(page)
 }

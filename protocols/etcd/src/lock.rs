@@ -1,4 +1,7 @@
-//! Server-side locks: `v3lockpb.Lock`.
+//! etcd's lock service, `v3lockpb.Lock`.
+//!
+//! A caller adds a key with its lease to the queue under the lock's name (`queue`), and has the lock once all
+//! earlier keys are gone. Deleting its key unlocks. As in etcd, errors have the gRPC code UNKNOWN.
 
 use super::queue::{bytes, with_unknown_code};
 use super::{Etcd, RpcResult, request};

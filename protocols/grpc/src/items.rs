@@ -3,6 +3,9 @@
 //! An *item* is here an operation on a key of a collection. It wraps an operation as for a plain key, and has
 //! the same results. The *item log* is the transaction log of the collection's keys, and travels as the first
 //! item of a call.
+//!
+//! Each operation is split into a *step*, which the service evaluates, and a `Finisher`, which converts the
+//! step's reply into the operation's result.
 
 use super::collections::collection_key;
 use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
@@ -132,6 +135,7 @@ impl GrpcApi {
                 Diagnostic::new(LOG_MALFORMED, "the transaction log is malformed", e.to_string(), fix)
             })?);
         }
+        // The client only asks whether its reads still hold, so the logged writes and failures are dropped.
         if item.only_reads {
             log.keep_only_reads();
         }
@@ -148,7 +152,8 @@ impl GrpcApi {
         if let Some(Kind::Delete(delete)) = &mut operation.kind
             && delete.condition == condition_to_wire(Condition::Version(0))
         {
-            // That version means "absent" here, so a missing key is no error.
+            // In a collection, a delete on the condition of version 0 requires an absent key. `Version(0)`
+            // would refuse that key as not found.
             delete.condition = condition_to_wire(Condition::Absent);
         }
         let (step, finisher) = self.step(*operation)?;
@@ -178,6 +183,7 @@ impl GrpcApi {
         for finisher in finishers {
             match replies.next() {
                 Some(reply) => batch.add_reply(finisher, reply),
+                // The replies to the last gets are missing if their values would be too large.
                 None => batch.omit(),
             }
         }
@@ -216,6 +222,7 @@ impl GrpcApi {
             self.hold_response(reply_bytes(&reply))?;
         }
         let (done, mut batch) = (finisher.respond(reply), BatchResults::new(1));
+        // A get has no write that could fail, so it counts as committed whatever its result.
         let committed = is_get || done.is_ok();
         batch.add(done);
         let failed_key = (!committed).then(|| String::from_utf8_lossy(key.as_bytes()).into_owned());
@@ -269,6 +276,7 @@ impl GrpcApi {
     ) -> Result<(ItemPlan, Vec<Finisher>), ApiError> {
         let operations_max = self.info().batch_operations_max;
         check_operations(COMMIT, call.steps.len(), operations_max)?;
+        // A commit that has conflicted waits for its turn at the keys that the planning reads.
         self.reserve_items(name, &call.log, &call.steps, commit).await?;
         let plan = self.plan_items(name, call.log, call.steps).await?;
         let edited = plan.edit.as_ref().and_then(|edit| edit.txn()).map_or(0, |txn| txn.success.len());

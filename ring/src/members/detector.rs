@@ -1,9 +1,10 @@
 //! Timing of the failure detector: when to ping, probe indirectly, suspect a member and declare it dead.
 //!
-//! A member is *being probed* from the first unanswered ping until there is contact again. If it is not
-//! monitored (see `probing`) and has no detour (see `detours`), only an answer ends the probing. Its
-//! *silence* counts from the last contact, but from at most three of the detector's steps before probing
-//! began, so a member is never suspected for a period in which it was not pinged.
+//! A *direct probe* is a ping, and an *indirect probe* asks another member, a relay, to ping. A member is
+//! *being probed* from the first unanswered ping until any message comes from it. But only an answer ends the
+//! probing of a member that this node neither pings regularly (*monitors*, see `probing`) nor reaches through
+//! a relay (`detours`). Its *silence* counts from the last contact, but from at most three of the detector's
+//! steps before probing began, so a member is never suspected for a period in which it was not pinged.
 //!
 //! With the default settings and a round trip of 10 ms, a member is suspected after 530 ms of silence, or 280
 //! ms after its connection broke. It is declared dead after 930 ms of silence.
@@ -167,7 +168,8 @@ impl ProbeState {
         }
     }
 
-    /// Records a message that is no answer. The silence starts over, but the pings go on.
+    /// Records a message that is no answer. The silence starts over, and the pings go on. The counts are
+    /// lowered, so that a suspicion needs another direct and indirect probe.
     pub(super) fn on_contact(&mut self, now: Time) {
         (self.silent_since, self.disconnected_at) = (now, None);
         (self.pings, self.indirect_pings) = (self.pings.min(1), 0);
@@ -180,7 +182,9 @@ impl ProbeState {
         is_new
     }
 
-    /// How the member is rated while it is not yet suspected.
+    /// How the member is rated while it is not yet suspected. It is `Silent` once its connection has broken,
+    /// or two pings are unanswered and the first ack is late. It is `Overdue` once it would be suspected if
+    /// its round trip were unknown.
     pub(super) fn contact(&self, config: &DetectorConfig, now: Time) -> Contact {
         // A ping is repeated after at most a second, so a second ping does not show that the first ack is
         // late.
@@ -226,7 +230,9 @@ impl ProbeState {
         let allowance =
             allowance(round_trip).saturating_sub(waited).max(allowance(round_trip.map(for_retries)));
         let silence = now.since(self.silent_since).saturating_sub(allowance);
+        // Invariant 1.
         let is_probed = self.pings >= 2 && (self.indirect_pings >= 1 || !has_relays);
+        // A broken connection halves the time until the suspicion.
         let is_disconnected =
             self.disconnected_at.is_some_and(|h| now.since(h) >= config.suspect_after / 2 + allowance);
         let dead_after = Backoff::doubling(config.dead_after, TIMEOUT_DOUBLINGS_MAX).delay(timeout_doublings);

@@ -1,4 +1,5 @@
-//! The users that are in force at a node, local ones and those of the ring, indexed by credential.
+//! The users that are in force at a node, indexed by credential: a token or a certificate's name. *Local*
+//! users come from the node's users file and root tokens, and the others are stored in the ring.
 //!
 //! Invariants:
 //! 1. A [`User`] follows its source: an open stream that holds one sees every later change of permissions.
@@ -43,7 +44,7 @@ impl User {
         User::updated(None, name, &EffectivePermissions::without_roles(entry))
     }
 
-    /// Its current permissions; none once the credential is revoked.
+    /// The user's current permissions. `None` once the credential is revoked.
     pub(super) fn entry(&self) -> RwLockReadGuard<'_, Option<Arc<EffectivePermissions>>> {
         self.entry.read()
     }
@@ -56,7 +57,8 @@ impl User {
         user
     }
 
-    /// Revokes this credential, unless its new holder `now` is the same user.
+    /// Revokes this user, unless `now`, the user to which its credential belongs from now on, is the same
+    /// one.
     fn revoke_unless(self: &Arc<User>, now: Option<&Arc<User>>) {
         if !now.is_some_and(|now| Arc::ptr_eq(now, self)) {
             *self.entry.write() = None;
@@ -69,7 +71,8 @@ impl User {
 pub(super) struct Users {
     /// The tokens with which nodes call each other. This node sends the first.
     nodes_tokens: Vec<String>,
-    /// Whether the users file lets clients without credentials do everything.
+    /// Whether the users file lets clients without credentials do everything. Peers then need no token
+    /// either.
     is_open: bool,
     /// By token hash or certificate name.
     by_credential: BTreeMap<String, Arc<User>>,
@@ -91,7 +94,8 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// The users that replace `before` at a Unix time. Updates or revokes those of `before`.
+    /// The users that replace `before` at the Unix time `now_s`. `ring` is `None` while the node has no copy
+    /// of the ring's users. The users of `before` are updated in place, or revoked.
     pub(super) fn new(local: &LocalUsers, ring: Option<&RingCopy>, now_s: u64, before: &Users) -> Users {
         let mut users = Users { has_root_token: local.root_tokens().next().is_some(), ..Users::default() };
         users.add_local(local, before);
@@ -106,6 +110,7 @@ impl Users {
             user.revoke_unless(users.by_name.get(name));
         }
         let may_read = EffectivePermissions::without_roles(UserEntry {
+            // The empty prefix covers all keys.
             read: vec![String::new()],
             monitor: true,
             ..UserEntry::default()
@@ -179,6 +184,7 @@ impl Users {
                     self.next_expiry_s = self.next_expiry_s.into_iter().chain(expiry_s).min();
                 }
             }
+            // No other user of the ring can be identified by its name alone.
             if name == ANONYMOUS {
                 self.add_name(name, &entry, before);
             }
@@ -192,7 +198,8 @@ impl Users {
         self.by_credential.get(&hash_of(token))
     }
 
-    /// The user for a caller that has the token of `user`, and has also presented this certificate.
+    /// The user for a caller that has the token of `user`, and has also presented this certificate. The
+    /// certificate matters only to a token of the nodes (see the field `nodes`).
     pub(super) fn with_certificate<'a>(
         &'a self,
         user: &'a Arc<User>,

@@ -5,6 +5,10 @@
 //! records named `KEY\0KIND`. They sort directly after the key, so one range holds a key or a prefix with all
 //! its records.
 //!
+//! The terms are Consul's. A *session* lasts as long as its lease, is listed under a *node* of Consul's
+//! catalog, and is the *holder* of the keys that it has locked. After its end, no session can lock those keys
+//! during its *lock delay*. A second lease, the *delay lease*, outlasts the first by that time.
+//!
 //! Invariant: any client of the collection can write these records. One that is not valid counts as absent.
 
 use core::time::Duration;
@@ -18,6 +22,7 @@ use store::{Key, LeaseId, Value};
 /// No valid record other than a value is larger.
 const RECORD_BYTES_MAX: usize = 128 << 10;
 const SESSION_PREFIX: &str = "\0session/";
+/// Starts the session IDs that are grouped by node (`session_id`).
 const GROUPED_ID_PREFIX: &str = "ffffffff-";
 
 /// The records of a key.
@@ -75,7 +80,8 @@ pub fn key_span(key: &Key) -> KeyRange {
     KeyRange { from: key.clone(), until: RangeEnd::Before(key_end(key)) }
 }
 
-/// All records of the keys with a prefix. The empty prefix does not include the sessions.
+/// All records of the keys with a prefix. The empty prefix leaves out the sessions' records, whose names
+/// start with a zero byte.
 pub fn tree_span(prefix: &Key) -> KeyRange {
     match prefix.as_bytes() {
         [] => KeyRange { from: key_end(prefix), until: RangeEnd::Unbounded },
@@ -111,7 +117,7 @@ fn id_prefix(node: &str) -> String {
     format!("{GROUPED_ID_PREFIX}{:04x}", node.bytes().fold(0x811c_9dc5, step) & 0xffff)
 }
 
-/// The ranges that hold all sessions of a node, and perhaps others.
+/// The ranges that hold all sessions of a node, and perhaps others: the ungrouped IDs, and the node's group.
 pub fn node_sessions_spans(node: &str) -> Vec<KeyRange> {
     let ungrouped = KeyRange { until: RangeEnd::Before(session_key(GROUPED_ID_PREFIX)), ..sessions_span() };
     vec![ungrouped, KeyRange::prefix(session_key(&id_prefix(node)).as_bytes())]
@@ -295,7 +301,8 @@ impl Entry {
         self.holder.as_ref().map(|holder| holder.lock.session.as_str())
     }
 
-    /// The lease that a write through Consul's API gives its value.
+    /// The lease that a write through Consul's API gives the value: the holder's if the holder's end is to
+    /// delete the key, and otherwise none.
     pub(crate) fn lease(&self) -> LeaseId {
         let holder = self.holder.as_ref().filter(|holder| holder.lock.behavior == Behavior::Delete);
         holder.map_or(LeaseId::NONE, |holder| holder.lease)

@@ -1,4 +1,9 @@
-//! The slow path: authenticates a request and passes it to the protocol that serves its path.
+//! Authenticates an HTTP request and passes it to the protocol that serves its path. All requests that the
+//! fast path does not answer come here.
+//!
+//! A protocol describes each of its paths by a `Route`, whose flags say which checks the router makes.
+//! `pages` answers the remaining paths, such as the health probes. A client's address is *public* if it is
+//! neither private nor trusted. Such a client needs a credential even for most paths that need no login.
 
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
@@ -57,6 +62,7 @@ impl Router {
         self.client.identity.check_tls()?;
         match route.from_public {
             FromPublic::Probe => {}
+            // The client needs this path to log in. It is not accepted if the node has no login at all.
             FromPublic::Login if self.client.identity.is_accepted() => {}
             FromPublic::Login | FromPublic::Authenticated => self.check_address(request)?,
         }
@@ -118,6 +124,7 @@ impl Router {
         route: Route,
         mut request: Request<ClientBody>,
     ) -> ResponseFuture {
+        // A client that is not accepted, for its address or its lack of TLS, gets that error below instead.
         if self.is_for_other_ring(&request) && self.client.identity.is_accepted() {
             return self.refuse_for_other_ring(request);
         }
@@ -133,6 +140,7 @@ impl Router {
         if !route.is_grpc_only {
             request.extensions_mut().insert(self.client.address);
         }
+        // The connection is beyond the limit on connections, which applies to gRPC calls, also those in JSON.
         if let Some(over_limit) = self.client.over_limit
             && (is_grpc(&request) || route.is_transcoded)
         {
@@ -155,6 +163,7 @@ impl Router {
         if request.method() == Method::OPTIONS && request.uri().path() == "*" {
             return Box::pin(ready(Ok(pages::options())));
         }
+        // The reasons of `/readyz` name the ring's members, so a public client needs a credential for them.
         let (server, shows_reasons) = (Arc::clone(&self.server), self.check_address(&request).is_ok());
         Box::pin(async move {
             let answer = pages::answer(&server.readiness, &request, shows_reasons).await;
@@ -192,7 +201,9 @@ impl Router {
         self.server.api.info().ring()?.to_string().parse().ok()
     }
 
-    /// This precedes authentication, because the users of one ring mean nothing in another.
+    /// Refuses a request for another ring. This precedes authentication, because the users of one ring mean
+    /// nothing in another. The response names this node's ring, except to a public client without a
+    /// credential.
     fn refuse_for_other_ring(&self, request: Request<ClientBody>) -> ResponseFuture {
         let report = Diagnostic::new(
             errors::NODE_NOT_READY,

@@ -1,8 +1,9 @@
 //! Lists and counts keys as a transaction sees them: the stored keys, with its own writes in their places.
 //!
-//! Both kinds of keys are read by scans, and differ only in their guards. Those of plain keys are made here,
-//! and those of a collection in `items::range`. A guard covers only the keys that a read has *passed*: the
-//! part of the range up to the key at which it has reached its limit.
+//! Plain keys and those of a collection are both read by scans, and differ only in the guards that let the
+//! commit check the range. The guards of plain keys are made here, and those of a collection in
+//! `items::range`. A guard covers only the keys that a read has *passed*: the part of the range up to the key
+//! at which it has reached its limit.
 //!
 //! Invariant: the stored keys of the range that a read has passed, with the reads of the written keys,
 //! determine the read's result.
@@ -109,7 +110,7 @@ impl Api {
     ) -> Result<(TxResponse, Vec<RangeView>), ApiError> {
         let prefix_of = |query: &ScanQuery| Key::new(query.prefix.as_bytes());
         txn.listed_prefixes = queries.iter().map(prefix_of).collect();
-        // No call can promise that its reads hold together with a listing.
+        // A read-only call promises that its reads are valid at one instant, which no listing can keep.
         txn.is_read_only &= queries.is_empty();
         self.handle.caller().reserve_keys(&mut txn);
         let reserved_prefixes = txn.reserved_prefixes.clone();
@@ -141,7 +142,9 @@ impl Api {
         Ok((done, views))
     }
 
-    /// Reads a range, in as many pages as that takes.
+    /// Reads a range, in as many pages as that takes. `writes` are the transaction's writes in the range,
+    /// which replace the stored keys. The read ends at the query's limit, at `PAGE_BYTES_MAX`, or with an
+    /// error at the operation deadline.
     pub(crate) async fn read_range(
         &self,
         mut query: ScanQuery,
@@ -168,6 +171,7 @@ impl Api {
             // Each deletion may hide one stored key.
             query.limit = limit + writes.values().filter(|write| write.value.is_none()).count();
         }
+        // A page need not be full, because the loop below continues after it.
         query.fill = Fill::Quick;
         let (view, passed, read_points) = (RangeView::default(), scan.span.clone(), Vec::new());
         let mut read = RangeRead { view, passed, stored: 0, revision: query.revision, read_points };

@@ -1,4 +1,4 @@
-//! Converts the records of a batch to bytes and back.
+//! Converts the records of a WAL batch to bytes and back.
 //!
 //! Records are length-delimited protobuf messages. Log entry payloads and snapshot chunks keep the `postcard`
 //! encoding that peer protocol 2 has frozen. Chunks lie in a section of their own, each with its checksum, so
@@ -94,7 +94,8 @@ pub fn encode(records: &[WalRecord]) -> EncodedBatch {
     encoded
 }
 
-/// The records of a batch, its chunks, and the size of those.
+/// Encodes a batch as the section of its records, one section for each chunk, and the chunks' total size. A
+/// `Section` buffers small payloads, and encodes large ones only when it is written.
 pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Section<'_>>, u64) {
     let (mut out, mut chunks, mut chunks_bytes) = (Section::default(), Vec::new(), 0);
     // The buffer is reserved at once, because one that grows briefly exists twice.
@@ -102,6 +103,7 @@ pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Sectio
     // A `WalRecord::Times` is stored as a field of the record that follows it.
     let mut times = None;
     for record in records {
+        // A record that belongs to no partition stores the number 0.
         let (partition, kind) =
             match record {
                 WalRecord::Times(next) => {
@@ -198,7 +200,7 @@ pub fn decode(mut records: Bytes, mut chunks: &[u8]) -> Result<DecodedBatch, Dec
     Ok(decoded)
 }
 
-/// Like [`decode`], but skips log updates and chunks.
+/// Like [`decode`], but skips log updates and chunks, which are the bulk of a WAL. It is for quick searches.
 pub(crate) fn decode_outline(mut records: Bytes, _chunks: &[u8]) -> Result<DecodedBatch, DecodeError> {
     let (all, mut outline) = (records.clone(), Vec::new());
     while !records.is_empty() {

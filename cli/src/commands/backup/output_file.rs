@@ -94,6 +94,7 @@ fn is_abandoned(partial: &Path) -> io::Result<bool> {
 }
 
 impl OutputFile {
+    /// `path` is either a directory, in which the backup is named by its time, or the backup's own name.
     pub(super) fn new(
         path: &Path,
         collection: Option<&str>,
@@ -112,7 +113,9 @@ impl OutputFile {
                     "pass -, and redirect it",
                 ));
             }
+            // Renaming would replace the link, and not the file to which it points.
             Ok(_) if path.is_symlink() => fs::canonicalize(path).map_err(failed)?,
+            // A final slash asks for a directory, so the path must not be taken for a new file's name.
             Err(e) if path.as_os_str().as_encoded_bytes().ends_with(b"/") => return Err(failed(e)),
             _ => path.to_owned(),
         };
@@ -162,6 +165,7 @@ impl OutputFile {
         let mut written = temporary.as_file();
         let synced = written.sync_all().and_then(|()| written.rewind()).and_then(|()| written.metadata());
         let bytes = synced.map_err(|e| self.error(&e))?.len();
+        // The empty argument is the collection for a snapshot of etcd, which this file is not.
         let summary = keys
             .decrypt(Box::new(written))
             .and_then(|mut content| file::verify_content(&mut content, bytes, "", format))
@@ -203,8 +207,10 @@ impl OutputFile {
         for path in (last + 1..=BACKUPS_PER_SECOND_MAX).map(path_of) {
             match temporary.persist_noclobber(&path) {
                 Ok(_) => return Ok(path),
+                // Another backup has taken this name meanwhile, so the next number is tried.
                 Err(e) if path.symlink_metadata().is_ok() => temporary = e.file,
-                // Some network file systems have neither hard links nor an exclusive rename.
+                // Some network file systems have neither hard links nor an exclusive rename. The name was
+                // just seen to be free, so a plain rename is used.
                 Err(e) => return e.file.persist(&path).map(|_| path).map_err(|e| e.error),
             }
         }

@@ -1,7 +1,9 @@
 //! Copies a batch of plain keys from one ring to another.
 //!
-//! All keys are first written in one call, each on the condition that the destination has no such key, or
-//! still has the earlier copy. A key for which that fails is then compared and written on its own.
+//! `kvnode copy` scans the source in repeated *passes*, and hands the keys that have changed to this module.
+//! Their values are read, and all are first written in one call, each on the condition that the destination
+//! has no such key, or still has the earlier copy. A key for which that fails is then compared and written on
+//! its own.
 
 use crate::bulk::listing::Expiry;
 use crate::bulk::plain::{self, PAUSE, TRIES_MAX};
@@ -41,10 +43,10 @@ impl KeyTask {
     }
 }
 
-/// The result of copying a key.
+/// The result of copying a key. `source` and `destination` are its versions in the two rings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyOutcome {
-    /// The source has not changed since the last pass.
+    /// Nothing was done: the source has not changed since the last pass, or the key is left to the next pass.
     Unchanged,
     /// Written to the destination.
     Copied { source: u64, destination: u64, bytes: u64 },
@@ -85,7 +87,8 @@ impl KeyCopier {
                 Some(entry) if entry.version == work.handled_version => {
                     outcomes.push((work, KeyOutcome::Unchanged))
                 }
-                // The key has been written again since the scan. The next pass finds it with its TTL.
+                // The scan found the key deleted, and it was written since. The next pass finds it with its
+                // TTL.
                 Some(_) if work.listed_version == 0 => outcomes.push((work, KeyOutcome::Unchanged)),
                 Some(mut entry) => {
                     // A newer version than the listed one may have another TTL. Recording the listed version
@@ -115,7 +118,8 @@ impl KeyCopier {
         Ok(outcomes)
     }
 
-    /// Completes the copy of a key after the batch has given this answer for it.
+    /// Completes the copy of a key after the batch has given this answer for it, or `None` if the batch has
+    /// failed as a whole. Only after a conflict is it certain that the batch has not written the key.
     async fn complete(
         &self,
         work: &KeyTask,
@@ -131,7 +135,8 @@ impl KeyCopier {
         Ok((work.clone(), outcome))
     }
 
-    /// Copies one key whose batched write failed or has an unknown outcome.
+    /// Copies one key whose batched write failed or has an unknown outcome. With `may_be_applied`, an equal
+    /// value at the destination may be that write's, and so counts as copied and not as already present.
     async fn copy_one(
         &self,
         work: &KeyTask,
@@ -193,6 +198,7 @@ impl KeyCopier {
         for _ in 0..TRIES_MAX {
             match self.to.delete_if(&work.key, Condition::Version(written_version)).await {
                 Ok(_) | Err(Error::NotFound(_)) => return Ok(()),
+                // Another client has overwritten the copy, and its value stays.
                 Err(Error::Conflict { version, .. }) if version != written_version => return Ok(()),
                 Err(Error::Conflict { .. } | Error::Unknown(_)) => tokio::time::sleep(PAUSE).await,
                 Err(e) => return Err(diagnose(e)),

@@ -1,5 +1,5 @@
-//! The space that each service takes in the registry. A user's part is that of the services which it may
-//! write, so no record needs an owner.
+//! The space that each service takes in the registry, by which the space of each user is limited. A user is
+//! charged for all services that it may write, so no record needs an owner.
 
 use rpds::RedBlackTreeMapSync;
 use store::Key;
@@ -7,7 +7,7 @@ use store::Key;
 /// Sizes by service. A clone takes constant time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The `NAME/` to which each record is charged, and its size.
+    /// For each record of the registry, its service as `NAME/`, and its size.
     by_record: RedBlackTreeMapSync<Key, (Key, usize)>,
     by_service: RedBlackTreeMapSync<Key, usize>,
     /// The size of all services.
@@ -20,8 +20,8 @@ fn service_of(key: &[u8]) -> Key {
 }
 
 impl Usage {
-    /// Replaces the charge for a record, or removes it if `bytes` is 0. `key` starts with the name of the
-    /// record's service.
+    /// Replaces the charge for the record with the key `record`, or removes it if `bytes` is 0. `key` only
+    /// names the service to charge: it starts with `NAME/`.
     pub(super) fn set(&mut self, record: &Key, key: &[u8], bytes: usize) {
         if let Some((service, old)) = self.by_record.get(record).cloned() {
             self.by_record.remove_mut(record);
@@ -41,9 +41,11 @@ impl Usage {
         }
     }
 
-    /// The size of the services that have a key with one of these sorted prefixes.
+    /// The size of the services that may have a key with one of these sorted prefixes. The prefix `web/10.`
+    /// counts all of `web/`, and `we` counts every service whose name starts with it.
     pub fn bytes_under(&self, prefixes: &[Key]) -> usize {
         let mut names: Vec<Key> = prefixes.iter().map(|prefix| service_of(prefix.as_bytes())).collect();
+        // A name that an earlier one covers would count its services twice.
         names.dedup_by(|later, earlier| later.as_bytes().starts_with(earlier.as_bytes()));
         let services = names.iter().flat_map(|name| {
             self.by_service

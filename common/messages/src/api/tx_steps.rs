@@ -1,5 +1,5 @@
-//! Executes the steps of a transaction against its log, and gives each the reply that it would get outside
-//! one.
+//! Tells what a call of a transaction reads and writes, and executes its steps against the transaction log.
+//! Each step gets the reply that it would get outside a transaction.
 
 use super::{Failure, Reply, TxRequest};
 use crate::tx::{Step, TxLog, WriteTtl};
@@ -12,8 +12,9 @@ use store::{Change, ChangeOutcome, Key, ObservedState, Record, Value};
 const EDITED_BYTES_MAX: usize = 64 << 20;
 
 impl TxRequest {
-    /// Reserves the keys and prefixes that its client may write, if the transaction has conflicted and is to
-    /// write in a later call.
+    /// Marks the call's keys and listed prefixes as ones to reserve, if the transaction has conflicted and is
+    /// to write in a later call. Only those count for which `may_write` says that the client has the
+    /// permission.
     pub fn reserve(&mut self, may_write: impl Fn(&Key) -> bool) {
         if self.conflicts > 0 && !self.commit && !self.is_read_only {
             let keys = self.steps.iter().map(|step| &step.key);
@@ -45,6 +46,7 @@ impl TxRequest {
     }
 
     /// Whether it is a commit with a point and nothing else, which only ends the reservations of that point.
+    /// With `records_id`, even such a commit has an effect, because it uses up its ticket.
     pub fn only_releases(&self) -> bool {
         self.once.is_some()
             && !self.records_id
@@ -88,17 +90,22 @@ impl TxLog {
         steps.iter().map(run_step).collect()
     }
 
-    /// The value of a key as the next step sees it.
+    /// The value of a key as the next step sees it: its buffered write, or else the value that was read.
+    /// `None` if the key is absent or deleted, or the log omits its value.
     fn value_of(&self, key: &Key) -> Option<&Value> {
         let entry = self.entries.get(key)?;
         entry.write.as_ref().or(entry.value.as_ref())?.as_ref()
     }
 
+    /// Executes one step. A write is only buffered in the log. A refusal keeps the transaction from
+    /// committing, unless the change is optional.
     fn step(&mut self, step: &Step, value_bytes_max: usize) -> Reply {
         let Some(entry) = self.entries.get_mut(&step.key) else {
+            // This cannot happen if the caller has read all keys first, as `execute` requires.
             return Reply::Failed(Failure::Busy);
         };
-        // Only a step that ignores the value runs without it, so any value can stand for an omitted one.
+        // The log may omit the value of a key that exists. Only a step that ignores the value runs without
+        // it, so any value can stand in.
         let stand_in = || matches!(entry.seen, ObservedState::Version(_)).then(|| Value::int(0));
         let known = entry.write.clone().or_else(|| entry.value.clone());
         let value = known.unwrap_or_else(|| step.needs_only_version().then(stand_in).flatten());

@@ -1,4 +1,8 @@
-//! Decodes the requests that an agent can answer itself.
+//! Decodes the requests of Consul's API that an agent can answer itself: those about the service instances
+//! and checks of its host. The agent forwards any other request to a node.
+//!
+//! A *subject* is one thing that a write can change: an instance, a check, or the state of a TTL check. Its
+//! *definition* is a request that sets only that subject, which the agent can store and send again.
 
 use super::definition::{Definition, Subject};
 use crate::body::{self, Members};
@@ -44,8 +48,9 @@ pub fn authorization(request: &Request<Bytes>) -> String {
 }
 
 impl HostRequest {
-    /// `None` for other routes, and for a request that a node refuses as malformed. `account` pays for the
-    /// response.
+    /// Decodes a request about the host. `None` leaves it to a node: it has another route, is malformed or
+    /// too large, asks for `OPTIONS`, or has a `//` in its path, which the node redirects. `account` pays for
+    /// the response.
     pub fn decode(request: &Request<Bytes>, account: &Account) -> Option<HostRequest> {
         let (path, method) = (request.uri().path(), request.method());
         let endpoint = Endpoint::parse(path).ok().filter(|endpoint| endpoint.allows(method))?;
@@ -67,7 +72,8 @@ impl HostWrite {
         if matches!(route, RegistrationRoute::Catalog | RegistrationRoute::RemoveFromCatalog) {
             return None;
         }
-        // With an address, an instance needs none of its own. With a process, script checks are accepted.
+        // This is a placeholder agent for decoding. It has an address so that an instance needs none of its
+        // own, and a process so that script checks are accepted.
         let address = Some(Ipv4Addr::LOCALHOST.into());
         let agent = Agent { address, origin: address, process: Some(String::new()), ..Agent::default() };
         let (_, change) = registration::decode(route, &agent, &params, body, "").ok()?;
@@ -121,7 +127,7 @@ impl HostWrite {
         subjects
     }
 
-    /// Whether it has checks that the agent runs.
+    /// Whether it has checks that the agent has to run, such as HTTP or script checks.
     pub fn has_probes(&self) -> bool {
         matches!(&self.change, RegistryChange::Register(new) if new.checks.iter().any(|check| check.probe.is_some()))
     }

@@ -1,4 +1,5 @@
-//! `range_read`: lists the replicas' contents between two ring positions, across all processes.
+//! Scalaris's `range_read`: lists the replicas' contents between two positions, across all processes. A
+//! *position* is a number in Scalaris's circular key space, in which each replica of a key has its own.
 //!
 //! Each process reports its own nodes (`range_read_here`, a kvnode extension), and the process that received
 //! the call merges the results. It works below the replication layer: a key is listed once per replica.
@@ -74,9 +75,11 @@ impl Server {
 
     async fn scan_ring(&self, from: Position, to: Position) -> Result<RangeScan, Error> {
         let mut found = self.scan_local_nodes(from, to).await?;
-        // A user who may list all keys need not be permitted to monitor the ring.
+        // The members are asked for in the node's own name, because a user who may list all keys need not be
+        // permitted to monitor the ring.
         let own_api = self.api.on_behalf_of(Caller::default());
         let members = members_alive(&own_api).await?;
+        // A member without a client port cannot be asked.
         found.is_complete &= members.iter().all(|m| m.info.client_addr.is_some());
         let body = format!(r#"{{"jsonrpc":"2.0","method":"range_read_here","params":[{from},{to}],"id":0}}"#);
         let ask = |addr| tokio::spawn(timeout(TIMEOUT, self.forward_to_process(addr, body.clone())));
@@ -158,6 +161,7 @@ impl Server {
         for node in [vec![self.api.handle().clone()], others.collect()].concat() {
             for (from, to) in &ranges {
                 let some = timeout(LOCAL_TIMEOUT, scan(self, &node, *from, *to, &mut found)).await;
+                // A timeout leaves the result incomplete, like a node that has stopped, but is no error.
                 found.is_complete &= some.unwrap_or(Ok(false))?;
             }
         }
@@ -261,7 +265,7 @@ fn parse_error(error: Json) -> Option<Error> {
 }
 
 fn replica_entry((position, json): (Position, Json)) -> Option<ReplicaEntry> {
-    // The values of local entries are already serialized.
+    // A local entry holds its value as JSON text and not as a tree, so the entry is written and parsed.
     let mut entry = members(parse(&json.write()).ok()?)?;
     let Json::Number(version) = take(&mut entry, "version")? else { return None };
     let value = value_of_typed(&take(&mut entry, "value")?).ok()?;

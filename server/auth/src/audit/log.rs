@@ -62,10 +62,13 @@ struct State {
     lost_at: Option<Instant>,
     /// When the writer took the lines that it still has.
     writing_since: Option<Instant>,
+    /// The error of the latest write, if that has failed.
     error: Option<io::Error>,
 }
 
 impl State {
+    /// Appends a line, which is a JSON object. Its first member is the time, and `write_members` adds the
+    /// others. The time is formatted only once in each millisecond.
     fn push(&mut self, write_members: impl FnOnce(&mut Vec<u8>)) {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (cached_ms, start) = &mut self.line_start;
@@ -92,7 +95,8 @@ impl State {
         self.buffer.len() < bytes_max || self.buffer.len() < BURST_FACTOR * bytes_max && keeps_up()
     }
 
-    /// Hands the buffer to the writer.
+    /// Hands the buffer to the writer, with a last line that counts the lines which were lost since the
+    /// previous time.
     fn take(&mut self) -> Vec<u8> {
         let lost = self.lines_lost - core::mem::replace(&mut self.lines_lost_logged, self.lines_lost);
         if lost > 0 {
@@ -126,6 +130,7 @@ impl AuditLog {
         self.state.lock().meter = Some(meter);
     }
 
+    /// Adds a line and wakes the writer, or counts the line as lost if the buffer is full.
     pub(super) fn append(&self, write_members: impl FnOnce(&mut Vec<u8>)) {
         let state = &mut *self.state.lock();
         if !state.has_room(self.buffer_bytes_max) {
@@ -175,6 +180,7 @@ fn write_all(log: &Weak<AuditLog>, mut writer: Writer) {
     while let Some(log) = log.upgrade() {
         // After a failed write, the remaining lines are tried again before new ones are taken.
         if writer.lines.is_empty() {
+            // The wait ends even without lines, so that the writer notices a rotated file or a dropped log.
             log.changed.wait_while_for(&mut log.state.lock(), |state| state.buffer.is_empty(), POLL_INTERVAL);
             thread::sleep(BATCH_TIME);
             writer.lines = log.state.lock().take();

@@ -2,6 +2,9 @@
 //!
 //! An IO thread does everything for its connections but the core's work: TLS, HTTP, decoding, permission
 //! checks, encoding and sending watch events. A connection stays on its thread.
+//!
+//! It sends its requests to the event loop in batches, and gets batches of replies back. Its *backlog* is the
+//! bytes of the replies that it has not handled yet. While that is large, its further requests wait.
 
 use super::io_loop::{IoLoop, ReplyBatch, ReplySender, RequestBatch};
 use super::waiter::ReplyHandler;
@@ -88,8 +91,9 @@ impl ClientThreads {
     }
 }
 
-/// Passes an IO thread's requests to the core, within the budget of each iteration. Threads that exceed it
-/// take turns.
+/// Passes an IO thread's requests to the core, on the event loop's thread. Each iteration of the loop admits
+/// only a limited number of requests. Threads that have more take turns, in which `ticket` keeps this one's
+/// place.
 async fn forward_batches(
     thread: usize,
     mut batches: mpsc::UnboundedReceiver<RequestBatch>,
@@ -105,10 +109,13 @@ async fn forward_batches(
             core.now();
             event_loop.submit(submission, ReplyHandler::IoThread(thread, callback));
         }
+        // This lets the IO thread send a further batch.
         drop(permit);
     }
 }
 
+/// The main function of an IO thread. It serves the connections that arrive, until the event loop's replies
+/// end.
 async fn run(
     clock: Clock,
     mut arrived: mpsc::Receiver<Arrival>,

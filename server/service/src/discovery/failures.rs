@@ -1,4 +1,7 @@
 //! What `status` and the metrics report about failing services and dead hosts.
+//!
+//! A *machine* is what a service's instances are registered on, and can have checks of its own. A *dead host*
+//! is a machine whose agent has let the TTL of its health check expire.
 
 use super::view::View;
 use crate::convert::to_u32;
@@ -23,9 +26,12 @@ fn shown<'a>(names: impl IntoIterator<Item = &'a String>, caller: &Caller) -> Ve
 pub(crate) fn services(view: &View, caller: &Caller) -> v1::FailingServices {
     let by_own_checks = view.instances_with(Some(&CRITICAL));
     let machines = view.registry.machines(Some(&CRITICAL)).into_iter();
+    // An instance with a critical check of its own is in `by_own_checks` already.
     let by_machine = machines
         .flat_map(|machine| view.registry.instances_with(&Facet::Node(machine.name.clone())))
         .filter(|instance| instance.checks.iter().all(|check| check.status() != Status::Critical));
+    // Both lists are only candidates: the view may replace a failing report by its healthy entry, and
+    // `machines` also returns those that only have a warning.
     let failing: Vec<_> =
         by_own_checks.iter().chain(by_machine).filter(|i| i.status() == Status::Critical).collect();
     let names: BTreeSet<&String> = failing.iter().map(|instance| &instance.service().name).collect();

@@ -14,7 +14,8 @@ pub(super) const PORT: &str = "kvnode.port";
 const TAGS: &str = "kvnode.tags";
 const META_PREFIX: &str = "kvnode.meta.";
 
-/// The key and value of a container's entry, or why it has none.
+/// The key and value under which a container is registered as an instance, or the reason why it cannot be.
+/// Without a label for the address, `site`, which describes the Docker host and its networks, chooses one.
 pub(super) fn entry(
     container: &Container,
     site: &Site,
@@ -70,7 +71,8 @@ fn split_tags(list: &str) -> Vec<String> {
 }
 
 /// Warns if a comma seems to have cut one of Traefik's lists, which can drop a middleware such as
-/// authentication.
+/// authentication. The sign is a tag without `=` after one of Traefik's: `traefik.NAME=gzip,auth` has become
+/// the tags `traefik.NAME=gzip` and `auth`.
 fn cut_list(tags: &[String]) -> Option<String> {
     let may_be_list = |tag: &str| tag.starts_with("traefik.") && !tag.starts_with("traefik.enable=");
     let (tag, next) =

@@ -20,11 +20,11 @@ use runtime::budget::Class;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// How long a delta that a stopping node has requested waits until its sign of life is written
-/// (`sign_of_life`).
+/// How long to wait for the sign of life after a delta that a stopping node has requested. That sign is a
+/// small file in the destination which names the newest chain link (`sign_of_life`).
 const LAST_SIGN_WAIT: Duration = Duration::from_secs(1);
 
-/// A chain that the holder can extend. It keeps its connection from one delta to the next.
+/// A chain that the node with the turn can extend. It keeps its connection from one delta to the next.
 pub(super) struct OpenChain {
     storage: Box<dyn Storage + Send>,
     /// The chain's last link.
@@ -37,6 +37,7 @@ pub(super) struct OpenChain {
 }
 
 impl OpenChain {
+    /// How soon the chain needs a new full backup.
     pub(super) fn base_need(&self, keys: &BackupKeys) -> BaseNeed {
         if self.tip.is_base_urgent() {
             BaseNeed::Urgent
@@ -62,6 +63,7 @@ pub(super) struct ChainTask {
     pub(super) runtime: Handle,
     pub(super) location: Location,
     pub(super) ring: RingId,
+    /// The record by which this node has the turn. `claim::confirm` fails if another node has taken over.
     pub(super) claim: ChainRecord,
     /// The schedule's sequence number before the cut.
     pub(super) sequence: u64,
@@ -72,7 +74,8 @@ impl ChainTask {
         ChainJob { transfer, ring: self.ring, term: self.claim.term, sequence: self.sequence }
     }
 
-    /// The outer error is the destination's. The inner one says why the chain cannot be continued.
+    /// Opens the chain at `link`. The outer error is the destination's. The inner one says why the chain
+    /// cannot be continued.
     pub(super) fn open(
         &self,
         link: ChainLinkId,
@@ -92,7 +95,8 @@ impl ChainTask {
         })
     }
 
-    /// Stores, verifies and publishes a delta.
+    /// Stores, verifies and publishes a delta. `ring_entries` is the ring's size, by which the retention of
+    /// backups can see that the ring has shrunk.
     pub(super) fn append(
         &self,
         chain: OpenChain,
@@ -105,11 +109,12 @@ impl ChainTask {
         let keys = BackupKeys::parse(self.api.info.backup_keys())?;
         let job = self.job(Transfer { storage: &*chain.storage, keys: &keys, supervision });
         let appended = job.append(&chain.tip, ring_entries, &mut delta);
+        // If the ring has ended the delta's stream with an error, that error is the cause.
         let tip = appended.map_err(|error| delta.error.unwrap_or(error))?;
         let written = self.api.administration.backups.signs.announce(self.ring, tip.id, tip.end.time_ms());
         if stop::last_request(&self.api) > self.claim.answered {
-            // This may be the ring's last delta. Without its sign, a standby would find it only a minute
-            // later.
+            // A stopping node has an unanswered request for a delta, so this may be the ring's last one.
+            // Without its sign of life, a standby would find it only a minute later.
             _ = written.recv_timeout(LAST_SIGN_WAIT);
         }
         Ok(OpenChain { unchanged_at: CutPosition(tip.end.position().to_vec()), tip, ..chain })
