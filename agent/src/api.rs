@@ -93,7 +93,8 @@ impl Api {
         let _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
 
-    /// Invariant 3. The health probe `/` is open to all.
+    /// Refuses a caller with a public address, unless it has the token of a user (invariant 3). The health
+    /// probe `/` is open to all.
     async fn check_address(&self, head: &Parts) -> Result<(), Diagnostic> {
         let Some(address) = self.public_address else { return Ok(()) };
         let authorization = authorization(&Request::from_parts(head.clone(), Bytes::new()));
@@ -120,6 +121,7 @@ impl Api {
         if path == "/" {
             return Ok(Response::new(whole("kvnode agent\n")));
         }
+        // Invariant 1. The paths under `/v1/kvnode/` are not Consul's.
         if !head.uri.path().starts_with("/v1/")
             || path.starts_with("/v1/kvnode/")
             || head.method == Method::CONNECT
@@ -136,6 +138,7 @@ impl Api {
         for name in DROPPED_HEADERS {
             head.headers.remove(name);
         }
+        // These headers name this host to the node (invariant 1).
         self.host.mark(&mut head.headers);
         head.extensions.clear();
         head.version = Version::HTTP_2;
@@ -154,14 +157,18 @@ impl Api {
         if is_about_host {
             // Reserves the memory that parsing the body will take.
             account.hold(Class::Requests, json_scan::measure(request.body(), |_| false).0)?;
+            // `None` means that the request is malformed, or not one that the agent handles. It is then
+            // forwarded.
             if let Some(decoded) = HostRequest::decode(&request, account) {
                 let call = HostCall::new(&self.host, request, account);
                 return Ok(Box::pin(call.answer(decoded)).await?.map(whole));
             }
         }
         let changes_host = is_about_host && request.method() == Method::PUT;
+        // This guard keeps the host from leaving the ring while the change is forwarded.
         let _change = if changes_host { Some(self.host.begin_change().await?) } else { None };
         let response = self.host.forwarder.forward(request, account).await;
+        // A write to the catalog may have changed this host's checks, even if its response was lost.
         if changes_checks {
             self.host.checks.refresh();
         }
@@ -169,8 +176,8 @@ impl Api {
     }
 }
 
-/// A body that is too large is read to its end, because many clients look at no response before they have
-/// sent all.
+/// Reads a body into memory that `account` pays for. One that is too large is still read to its end, because
+/// many clients look at no response before they have sent all.
 async fn read_body(mut body: Incoming, account: &Account) -> Result<Bytes, Diagnostic> {
     let bytes_max = account.budget().limits().message_bytes_max;
     let (mut bytes, mut grant) = (Vec::new(), account.grant(Class::Requests));
@@ -202,7 +209,7 @@ fn unreadable(cause: impl ToString) -> Diagnostic {
     )
 }
 
-/// As at a node, Consul's own words come first, because clients look for them.
+/// The response for an error. As at a node, Consul's own words come first, because clients look for them.
 fn error_response(report: &Diagnostic) -> Response<Bytes> {
     let (status, consul_text) = match report.code {
         code if code == errors::CANNOT_CONNECT => (500, "No known Consul servers\n".to_owned()),

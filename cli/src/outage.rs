@@ -36,7 +36,8 @@ const SYMPTOMS: [&Code; 6] = [
 /// The symptoms whose messages name a missing quorum, if the node or the client has noticed it.
 const SELF_EXPLAINING: [&Code; 3] = [errors::NO_QUORUM, errors::OUTCOME_UNKNOWN, errors::TOO_STALE];
 
-/// The first thing that `find` finds in the status of an endpoint.
+/// Asks all endpoints for their status at once, and returns the first thing that `find` finds in one.
+/// Endpoints that fail or are slow are ignored.
 async fn find_in_status<T>(
     target: &ClientOptions,
     find: impl Fn(&v1::StatusResponse) -> Option<T>,
@@ -70,6 +71,7 @@ pub(super) fn explain(report: Diagnostic, target: &ClientOptions) -> Diagnostic 
                 .filter(|_| matches!(s.phase(), v1::Phase::Joining | v1::Phase::Probation))
                 .cloned()
         };
+        // `false` selects a runtime with one thread.
         let Ok(Some(cause)) = block_on(false, find_in_status(target, waiting)) else { return report };
         return Diagnostic { cause, ..report };
     }
@@ -91,6 +93,7 @@ fn missing_text(outage: &Outage) -> String {
     }
 }
 
+/// Rewrites an error so that it names the outage as its cause, and the repair as its fix.
 fn with_outage(report: Diagnostic, outage: &Outage) -> Diagnostic {
     let code = if report.code == errors::NO_RESPONSE { errors::NO_QUORUM } else { report.code };
     let message = match SELF_EXPLAINING.contains(&report.code) {
@@ -104,6 +107,7 @@ fn with_outage(report: Diagnostic, outage: &Outage) -> Diagnostic {
     let missing: Vec<&str> =
         outage.missing.iter().take(NAMED_MAX).map(|n| n.overlay_address.as_str()).collect();
     let repair = outage.advice.first().map_or("", String::as_str);
+    // The specific repair replaces the general advice for a missing quorum, and precedes any other.
     let fix = match report.fix.strip_prefix(errors::UNAVAILABLE_FIX) {
         Some(rest) => format!(
             "{repair}{rest}; reads with --stale still work, and 'kvnode status' says how to recover from a loss"

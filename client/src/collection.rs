@@ -68,7 +68,8 @@ const PAGE_KEYS: u64 = 1000;
 pub struct Collection {
     pub(crate) client: Client,
     name: Arc<str>,
-    /// If set, idempotent calls are hedged after this delay.
+    /// If set, idempotent calls are *hedged*: after this delay without an answer, they go to another node
+    /// too.
     hedge_delay: Option<Duration>,
 }
 
@@ -180,6 +181,7 @@ impl Collection {
         let request = v1::RangeRequest { collection: self.name.to_string(), stale, ..range.0 };
         let call = |channel: Channel| channel.unary::<v1::RangeResponse>(collections::RANGE, &request);
         let (answer, node) = match stale {
+            // Any replica can answer a stale read, so it is always hedged.
             Some(_) => {
                 self.client
                     .hedge(
@@ -197,7 +199,7 @@ impl Collection {
         Ok(Stale::of(Page::of(answer, &node.address)?, staleness))
     }
 
-    /// The first page fixes the revision, and thereby the age.
+    /// Reads all pages. The first one fixes the revision, and thereby the age, so the others accept any age.
     async fn read_all(&self, span: Span, stale: Option<v1::StaleRead>) -> Result<Stale<Page>, Error> {
         let range = Range::of(span).limit(PAGE_KEYS);
         let Stale { value: mut all, age } = self.read_page(range.clone(), stale).await?;

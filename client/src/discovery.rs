@@ -54,6 +54,7 @@ async fn view_of(node: &Node) -> Result<View, NoView> {
     timeout(node.link().allow(REFRESH_INTERVAL), calls).await.map_err(|_| NoView::Failed)?
 }
 
+/// Times one health check of the node, until it has `TIMED_CALLS` measurements. A failed check is ignored.
 async fn measure_distance(node: &Node) {
     if node.link().timed_calls() < TIMED_CALLS
         && node.is_healthy()
@@ -95,6 +96,7 @@ impl Client {
         }
         {
             let mut refreshed = self.0.refreshed.write();
+            // Another call may have started a refresh between the two locks.
             if is_fresh(&refreshed) {
                 return;
             }
@@ -104,6 +106,7 @@ impl Client {
         tokio::spawn(async move { client.refresh().await });
     }
 
+    /// Asks one known node after the other, and adopts the first view that it gets.
     async fn refresh(&self) {
         for (failures, node) in self.candidates(Target::Endpoint).into_iter().enumerate() {
             let view = view_of(&node).await;
@@ -123,12 +126,16 @@ impl Client {
         }
     }
 
+    /// Connects to the live members in the view that `source` gave, and replaces the known members and
+    /// routes.
     async fn adopt(&self, source: &Arc<Node>, (members, leaders): View) {
         let is_up = |m: &v1::Member| m.state() == v1::member::State::Alive && !m.client_address.is_empty();
         let reach = |member: v1::Member| async move {
             let (id, address) = (member.node?.id, member.client_address);
             let known = self.0.discovered.read().get(&id).filter(|node| node.address == address).cloned();
             let node = match known {
+                // A known member is verified again only if a node of another ring has answered at its
+                // address.
                 Some(node) if !node.has_other_ring() => node,
                 Some(_) | None => self.connect_member(&id, &address).await?,
             };
@@ -138,6 +145,7 @@ impl Client {
         let reached = join_all(members.into_iter().filter(is_up).map(reach)).await;
         let present: BTreeMap<_, _> = reached.into_iter().flatten().collect();
         *self.0.routes.write() = Routes::new(leaders.as_ref(), &present, source);
+        // If no member is reachable, the earlier ones are kept (invariant 2).
         if !present.is_empty() {
             self.0.discovered.write().clone_from(&present);
             let nodes = Vec::from_iter(present.values().chain([source]));
@@ -147,6 +155,7 @@ impl Client {
 
     /// Connects to a member at its advertised address and verifies its node ID.
     pub(crate) async fn connect_member(&self, id: &str, address: &str) -> Option<Arc<Node>> {
+        // An address that is not a given endpoint is *pinned*: each call to it names a ring (invariant 3).
         let given = self.0.endpoints.nodes().iter().find(|n| n.address == address).cloned();
         let node = given.unwrap_or_else(|| Arc::new(self.0.new_member_node(address).pinned()));
         let mut cluster = ClusterClient::new(node.channel().await.ok()?);

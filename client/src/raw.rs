@@ -1,4 +1,5 @@
 //! Wire-level calls for tools that replicate a collection exactly: leases by id, and keys that are not UTF-8.
+//! A call with `Target::Endpoint` is not routed to a leader, but goes first to a given endpoint.
 //!
 //! `kvnode.v1` shows such keys with U+FFFD, so they are reachable only through etcd's API, in the collection
 //! that the node serves there (`--etcd-collection`).

@@ -24,7 +24,9 @@ impl Client {
     /// Changes users and roles atomically, and at most once. [`Error::Conflict`] if one that it puts has
     /// changed since it was read.
     pub async fn apply_users(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Error> {
-        // A removal has no condition, so a repeated one could remove a new user of the same name.
+        // A removal has no condition, so a repeated one could remove a new user of the same name. The ticket
+        // that `write` adds prevents that. `TICKET_KEY` does not say where the users are, so the call is not
+        // routed to its leader.
         let write = self.key_write(TICKET_KEY, users::APPLY, &request);
         Ok(self.write(Write { target: Target::Endpoint, ..write }).await?.0)
     }

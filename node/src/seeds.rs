@@ -77,9 +77,10 @@ pub(crate) struct StartRequest {
     pub(crate) mode: StartMode,
     /// The replication factor that the ring must have, if it was set explicitly.
     pub(crate) replication_factor: Option<u8>,
-    /// This node's bound and advertised address. A seed equal to the first is replaced by the second.
+    /// The address at which this node listens, and the one that it advertises. A seed that leads to the first
+    /// is replaced by the second, by which the core recognises itself.
     pub(crate) own: (SocketAddr, SocketAddr),
-    /// Whether its ports are free ones that no ring knows, so that a new ring need not wait for a former one.
+    /// Whether this node listens on arbitrary free ports that no ring knows, so that it needs no probation.
     pub(crate) is_throwaway: bool,
 }
 
@@ -90,11 +91,13 @@ impl StartRequest {
         (self.seeds_of(found), failed)
     }
 
+    /// The join addresses for the core, given the addresses of each host.
     fn seeds_of(&self, mut found: Vec<Vec<SocketAddr>>) -> Vec<SocketAddr> {
         let (bound, own) = self.own;
         found.iter_mut().flatten().filter(|s| is_bound(**s, bound)).for_each(|s| *s = own);
-        // A node that may create the ring waits for every address. A name such as `localhost` has one of each
-        // family, and its node listens at only one of them.
+        // A node that is among its seeds may create the ring, and first waits for an answer from every
+        // address. A name such as `localhost` has both an IPv4 and an IPv6 address, and its node listens at
+        // only one. So a host keeps only the addresses of this node's family, if it has any.
         if found.iter().flatten().any(|s| *s == own) {
             let is_own_family = |s: &SocketAddr| s.is_ipv4() == own.is_ipv4();
             for addresses in found.iter_mut().filter(|addresses| addresses.iter().any(is_own_family)) {
@@ -102,6 +105,7 @@ impl StartRequest {
             }
         }
         let mut seeds = distinct(found);
+        // With its own address among the seeds, the core could create a ring.
         seeds.retain(|s| self.mode != StartMode::JoinOnly || *s != own);
         seeds
     }
@@ -125,6 +129,7 @@ impl StartRequest {
 
 /// Whether `addr` reaches a listener bound at `bound`, directly or through a wildcard address.
 fn is_bound(addr: SocketAddr, bound: SocketAddr) -> bool {
+    // Binding succeeds only for an address of this machine.
     let is_here = || UdpSocket::bind((addr.ip(), 0)).is_ok();
     addr == bound || bound.ip().is_unspecified() && addr.port() == bound.port() && is_here()
 }

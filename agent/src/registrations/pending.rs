@@ -1,4 +1,7 @@
-//! Turns the pending entries into requests for the ring.
+//! Turns an agent's pending entries into requests for the ring.
+//!
+//! An `Entry` is the last write of one *subject*: an instance, a check, or the state of a TTL check. It is
+//! *pending* until the ring has it, and has no definition if the subject was deregistered.
 //!
 //! Invariant: an instance does not appear healthier than it is. So the checks of the host are written before
 //! any instance. An instance's request includes the checks that the same caller has registered, in their
@@ -34,7 +37,8 @@ enum Stage {
 }
 
 impl Registrations {
-    /// `None` while the entry waits for another.
+    /// The stage in which an entry is sent. `None` while it waits for its instance or its check to be
+    /// written, or if the agent no longer has the check.
     fn stage(&self, subject: &Subject, entry: &Entry) -> Option<Stage> {
         match (subject, &entry.definition) {
             (Subject::Service(_), None) => Some(Stage::ServiceRemoval),
@@ -52,8 +56,9 @@ impl Registrations {
         }
     }
 
-    /// The requests to send now, all at once.
+    /// The requests to send now, all at once. They are from the earliest stage that has any.
     pub(crate) fn next_writes(&self, now: Instant) -> Vec<PendingWrite> {
+        // `retry_at` is `None` before the first failure, which sorts before any time.
         let due = self.entries.iter().filter(|(_, entry)| entry.is_pending && entry.retry_at <= Some(now));
         let due = Vec::from_iter(
             due.filter_map(|(subject, entry)| Some((self.stage(subject, entry)?, subject, entry))),
@@ -75,6 +80,7 @@ impl Registrations {
             (Subject::Check(id) | Subject::TtlState(id), Some(check)) => check.with_status(self.status(id)),
             (Subject::Service(id), Some(service)) => {
                 let (included, checks) = self.pending_checks(id, &entry.authorization);
+                // If the request would be too large with the checks, the instance is sent alone.
                 let whole = service.with_checks(&checks).inspect(|_| subjects.extend(included));
                 whole.unwrap_or_else(|| service.clone())
             }
@@ -93,6 +99,8 @@ impl Registrations {
                 continue;
             };
             let is_own = entry.authorization == authorization;
+            // A request has the permissions of one caller, so it cannot register the checks of another. A
+            // placeholder leaves the real check pending.
             if check.is_maintenance() || !is_own && self.status(&id) == Status::Critical {
                 checks.push(Definition::critical_placeholder(&id));
             } else if is_own {
@@ -103,7 +111,8 @@ impl Registrations {
         (subjects, checks)
     }
 
-    /// Whether the ring has its own version of what a request writes.
+    /// Whether the ring has its own version of everything that a request writes, to which the agent can fall
+    /// back if the request is refused.
     pub(crate) fn is_in_ring(&self, write: &PendingWrite) -> bool {
         write
             .subjects

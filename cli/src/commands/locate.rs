@@ -1,4 +1,7 @@
 //! `locate`: the partition and the replicas of a key or a collection.
+//!
+//! A terminal gets a table with the partition's number, and an explanation below it. A pipe gets only the
+//! table, with each replica's *position* on the hash ring in place of that number.
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
@@ -48,9 +51,10 @@ impl Locate {
             rows(&["SLOT", place, "NODE", "OVERLAY", ""], location.replicas.iter().map(row).collect());
         let mut json = formats::location::to_json(name, &location);
         if let Some(collection) = &self.collection {
+            // `to_json` has reported the collection's name as the key.
             (json["key"], json["collection"]) = (json!(self.key), json!(collection));
         }
-        // In a pipe, each line is a replica.
+        // A pipe gets no explanation, so that each line is a replica.
         let words = formats::location::explanation(&location).into_iter().filter(|_| !is_piped());
         let plain = [columns(&table)].into_iter().chain(words).collect::<Vec<_>>().join("\n");
         let mut output = Output::new(plain, json, table);

@@ -1,4 +1,7 @@
 //! `undo`: puts back what revisions of a collection replaced.
+//!
+//! Without `--yes`, the command first gets a *preview*, which is a dry run of the undo, and asks the user to
+//! confirm it.
 
 use crate::client_error::diagnose;
 use crate::confirm::confirm;
@@ -18,7 +21,7 @@ use serde_json::json;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The keys that the question shows.
+/// The most keys of the preview that are shown before the confirmation.
 const SHOWN_MAX: usize = 20;
 /// One call may read and write as much as the history holds.
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -73,6 +76,7 @@ fn verb(change: &UndoChange) -> &'static str {
 
 fn row(change: &UndoChange) -> Vec<String> {
     let detail = match (change.action(), value(change.earlier.as_ref())) {
+        // The node leaves out a value of more than 1 KiB.
         (Action::Restore, None) => "(a large value)".to_owned(),
         (Action::Restore, earlier) => value_line(earlier.as_ref()),
         (Action::Delete | Action::Skip, _) => change.reason.clone(),
@@ -111,19 +115,22 @@ impl Undo {
                 key_text(name),
                 summary(&preview)
             ))?;
-            // The connection was not served while the question waited.
+            // Waiting for the user has blocked the runtime, so the old connection may have been closed.
             collection = target.connect().await?.collection(name);
         }
         Ok(self.output(name, &self.send(&collection, false).await?))
     }
 
-    /// Ends the ranges at the latest revision, so that the undo takes none that the question has not shown.
+    /// Limits the ranges to the latest revision, so that the undo includes none that was written after the
+    /// preview.
     async fn close_ranges(&mut self, collection: &Collection) -> Result<(), Diagnostic> {
         if self.revisions.iter().any(|range| range.start() < range.end()) {
+            // This read is made only for the revision in its response.
             let probe = Range::of(Span::key(&self.prefix)).count_only();
             let latest = match collection.range(probe).await {
                 Ok(page) => page.revision,
-                // Without --prefix, a user may be allowed to undo the revisions, but not to read this key.
+                // Without --prefix, a user may be allowed to undo the revisions, but not to read this key. If
+                // every range has an explicit end, they are then used as given.
                 Err(_) if self.revisions.iter().all(|range| *range.end() != OPEN_END) => return Ok(()),
                 Err(e) => return Err(diagnose(e)),
             };
@@ -140,7 +147,7 @@ impl Undo {
         collection.undo_ranges(&self.revisions, &self.prefix, options).await.map_err(diagnose)
     }
 
-    /// The revision, if all of exactly one is undone.
+    /// The revision, if exactly one is undone, and without a prefix.
     fn single(&self) -> Option<u64> {
         let [only] = &self.revisions[..] else { return None };
         (only.start() == only.end() && self.prefix.is_empty()).then_some(*only.start())
@@ -166,6 +173,7 @@ impl Undo {
             0 | 1 => format!("revision {revision}"),
             _ => format!("revisions {}", Vec::from_iter(revisions.iter().map(u64::to_string)).join(", ")),
         };
+        // The undo has the revision 0 if it has written nothing.
         let note = match revision {
             0 if self.dry_run => format!("dry run: {}", summary(undo)),
             0 => format!("nothing can be undone: skipped {}", count_text(*skipped, "key")),

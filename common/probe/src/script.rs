@@ -1,4 +1,4 @@
-//! One run of a script check.
+//! One run of a health check that is a script.
 //!
 //! Invariants:
 //! 1. The script's process group is killed when the run ends, times out or is dropped.
@@ -47,7 +47,8 @@ impl Drop for Group {
     }
 }
 
-/// As in Consul, the exit code 0 passes, 1 warns, and anything else is critical.
+/// Runs the script within its timeout. As in Consul, the exit code 0 passes, 1 warns, and anything else is
+/// critical.
 pub(crate) async fn run(definition: &ProbeDefinition) -> Outcome {
     let (limit, mut output) = (Duration::from_millis(definition.timeout_ms).min(TIMEOUT_MAX), Vec::new());
     let ended = timeout(limit, execute(&definition.command, &mut output)).await;
@@ -75,15 +76,18 @@ fn spawn(words: &[String]) -> io::Result<(Group, Receiver)> {
     Ok((Group(Some(command.spawn()?)), Receiver::from_owned_fd(reader.into())?))
 }
 
+/// Runs a command to its end, and collects the start of its stdout and stderr in `output`.
 async fn execute(words: &[String], output: &mut Vec<u8>) -> io::Result<ExitStatus> {
     let (mut group, pipe) = spawn(words)?;
     let mut reading = core::pin::pin!(read_start(pipe, output));
     let exit = tokio::select! {
+        // The output has ended, or reached `DRAINED_BYTES_MAX`, before the script has exited.
         _pipe = &mut reading => return group.wait().await,
         exit = group.wait() => exit,
     };
     drop(group);
-    // A process that has left the group may keep the pipe open.
+    // The group is killed now, so the rest of the output is read. That wait is short, because a process that
+    // has left the group may keep the pipe open.
     let _ = timeout(POLL_INTERVAL, reading).await;
     exit
 }

@@ -34,7 +34,8 @@ impl Context {
             .or(self.final_closure)
     }
 
-    /// Handles `Request::SetClosure`.
+    /// Handles `Request::SetClosure`, by which the server closes this node, or with `None` opens it.
+    /// `Stopping` is kept apart as the *final* closure, so that no later request can undo it.
     pub(crate) fn set_closure(&mut self, closure: Option<Closure>) {
         if closure == Some(Closure::Stopping) {
             self.final_closure = closure;
@@ -47,6 +48,7 @@ impl Context {
     #[inline]
     pub(crate) fn refusal(&self, request: &Request) -> Option<Reply> {
         if let Some(closure) = self.closure()
+            // A node that has yielded also refuses ordinary backups (invariant 3).
             && (is_of_client(request) || self.yielded_to.is_some() && begins_ordinary_backup(request))
         {
             return Some(failed(request, Failure::Closed(closure)));

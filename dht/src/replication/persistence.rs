@@ -52,6 +52,7 @@ pub(super) fn track(journal: &mut Journal, replica: &mut Partition) {
 fn write_update(journal: &mut Journal, replica: &mut Partition) {
     let Some((update, point)) = replica.log.take_update() else { return };
     replica.written_in = journal.head.batch;
+    // Only a checkpoint stores the ages of TTLs, so an update passes `None`.
     journal.write_times(&update, None);
     journal.records.push(WalRecord::Log { partition: replica.id, update });
     // The point marks how far this update goes, and returns to `handle_synced` when the batch is on disk.
@@ -80,7 +81,8 @@ impl Replicas {
     /// Adds a replica that was read from the WAL, or has just been repaired.
     pub(crate) fn restore(&mut self, ctx: &mut Context, mut replica: Partition, is_damaged: bool) {
         let id = replica.id;
-        // The joined partitions have yet to be brought up to date with this log's table.
+        // A shared log has a table with the state of each joined partition. This schedules the work that
+        // brings the local replicas up to date with that table.
         if id.is_shared_log() {
             self.sharing.tend_at(ctx.now);
         }
@@ -89,6 +91,7 @@ impl Replicas {
             self.damaged.insert(id, replica.log);
             return;
         }
+        // After an offline recovery, a replica may have parts that its shared log lacks.
         self.note_if_ahead(ctx, &replica);
         if replica.log.is_member(&ctx.process) {
             self.recovering.insert(id);
@@ -245,7 +248,8 @@ impl Replicas {
         } else {
             // The sync decides nothing here, so there is no output to process.
             replica.log.on_synced(&ctx.process, point, &mut self.out);
-            // If this has synced the `Join`, the member can now report that to the shared log's leader.
+            // If the entry that joins this partition to a shared log is now on disk, this node can report
+            // that to the shared log's leader.
             if replica.log.shared_log().is_some() {
                 self.on_log_changed(ctx, id);
             }

@@ -1,4 +1,5 @@
-//! Wires the Erlang interface into the node.
+//! Starts the optional port on which Scalaris' Java and Erlang clients speak Erlang's distribution protocol.
+//! They authenticate with the *cookie*, a shared secret.
 
 use crate::setup::Setup;
 use config::log_filter::STARTUP_TARGET;
@@ -8,7 +9,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// A finding for `status` if the public cookie is all that protects a port which other machines can reach.
+/// A finding for `status` if Scalaris' well-known default cookie is all that protects a port which other
+/// machines can reach.
 pub(super) fn finding(setup: &Setup, server: Option<&scalaris::erlang::Server>) -> Option<String> {
     let (cookie, addr) = (setup.cookie.as_ref()?, server?.addr());
     (cookie.is_default() && !addr.ip().is_loopback()).then(|| {

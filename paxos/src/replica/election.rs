@@ -1,4 +1,11 @@
 //! Leader election (Paxos phase 1): a candidate collects promises and recovers possibly decided entries.
+//!
+//! A candidate sends `Prepare` with a new ballot. Each member that promises it reports its entries after the
+//! candidate's last decided one, `chosen`. With a quorum of promises, the candidate proposes the entry of the
+//! highest ballot at each index again, followed by a `NewLeader` entry of its own.
+//!
+//! Promises hold for one membership. A `Reconfigure` or `Join` entry *ends* it, but only if it was created by
+//! the leader of the last `NewLeader` entry before it (`led_by`).
 
 use super::leader::{FollowerProgress, Leader, PROMPT_BYTES_MAX};
 use super::promise::Promise;
@@ -14,12 +21,12 @@ use std::sync::Arc;
 pub(super) struct Candidate<C> {
     pub(super) ballot: Ballot,
     pub(super) promises: Vec<(NodeRef, Promise<C>)>,
-    /// The promises of which parts are missing.
+    /// The promises that arrive in several messages, and are not complete yet.
     pub(super) partial: Vec<(NodeId, Promise<C>)>,
 }
 
 impl<C> Candidate<C> {
-    /// The end of the parts received from an acceptor, or 0.
+    /// The last index that a member's incomplete promise has covered so far, or 0 if there is none.
     pub(super) fn received_up_to(&self, id: NodeId) -> Index {
         self.partial.iter().find(|p| p.0 == id).map_or(0, |p| p.1.end())
     }
@@ -29,10 +36,12 @@ impl<C: Payload> Replica<C> {
     /// Starts an election with a new ballot, unless this replica is the leader or not a member. The leader of
     /// the previous membership resumes at once instead, if it still has the promises that it needs.
     pub fn campaign(&mut self, process: &mut ProcessState, out: &mut Outbox<C>) {
+        // `mirror` is set while the partition is joined, and its shared log then has the elections.
         if !self.is_member(process) || self.is_leader() || self.mirror.is_some() {
             return;
         }
-        // The promises from the previous membership hold only while nothing was accepted in this one.
+        // An incumbent has led the previous membership, and a majority of this one has promised its ballot.
+        // Those promises suffice only while nothing was accepted in this membership.
         if matches!(self.role, Role::Incumbent) && self.log.last() == self.members.index {
             return self.become_leader(process, self.promised, &[], out);
         }
@@ -49,11 +58,14 @@ impl<C: Payload> Replica<C> {
         let Role::Candidate(c) = &self.role else { return };
         let is_open = |n: &&NodeRef| n.id != process.me.id && c.promises.iter().all(|p| p.0.id != n.id);
         for to in self.members.nodes.iter().filter(is_open) {
+            // A higher `chosen` asks for the next part of an incomplete promise.
             let chosen = self.chosen.max(c.received_up_to(to.id));
             self.send(*to, PaxosBody::Prepare { ballot: c.ballot, chosen }, out);
         }
     }
 
+    /// Answers a `Prepare` with a promise, or with a `Nack` if the ballot is outdated or not the sender's
+    /// own. A repeated `Prepare` gets the promise again.
     pub(super) fn on_prepare(
         &mut self,
         process: &mut ProcessState,
@@ -100,6 +112,7 @@ impl<C: Payload> Replica<C> {
         }
     }
 
+    /// Ends the election if a quorum has promised, counting this replica.
     pub(super) fn try_become_leader(&mut self, process: &ProcessState, out: &mut Outbox<C>) {
         let Role::Candidate(c) = &self.role else { return };
         let me = process.me.id;
@@ -128,6 +141,8 @@ impl<C: Payload> Replica<C> {
             index += 1;
             self.log.put(index, ballot, entry);
         }
+        // The leader may serve once the entry at `first_index` is decided. If the membership has ended, it
+        // never does.
         let mut first_index = Index::MAX;
         if !has_ended {
             first_index = index + 1;

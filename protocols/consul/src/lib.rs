@@ -68,7 +68,9 @@ struct ConsulProtocol(Arc<Shared>);
 
 /// What a node keeps between requests.
 struct Shared {
+    /// The source of the indexes that reads of keys report.
     indexes: RangeIndexes,
+    /// The index floor of the catalog, which comes from two collections.
     catalog_floor: Floor<2>,
 }
 
@@ -90,6 +92,8 @@ impl Protocol for ConsulProtocol {
     }
 
     fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {
+        // The default caller is the node itself, which may do anything. So each route has to authorize the
+        // client that `answer` has authenticated (invariant 2).
         let (api, shared) = (api.on_behalf_of(Caller::default()), Arc::clone(&self.0));
         Box::pin(async move {
             let (head, mut body) = request.into_parts();
@@ -103,6 +107,7 @@ impl Protocol for ConsulProtocol {
     }
 }
 
+/// Parses and authenticates a request, makes the checks that routes have in common, and runs its route.
 async fn answer(
     api: &Api,
     shared @ Shared { indexes, .. }: &Shared,
@@ -123,12 +128,14 @@ async fn answer(
     let caller = api.account().log_in(authenticate(api, head, &params))?;
     let is_keys = matches!(endpoint, Endpoint::Kv(_) | Endpoint::Session(_) | Endpoint::Txn);
     let collection = if is_keys { &api.info().settings.consul_collection } else { REGISTRY };
+    // This is a blocking query, which may wait for a change.
     if params.index > 0 {
         api.account().set_deadline(params.wait);
     }
     api.account().charge_to_collection(&Key::new(collection.as_bytes()));
     let (keyspace, datacenter) =
         (Keyspace::new(api, &caller, indexes), api.info().settings.discovery.datacenter.as_str());
+    // A ring is one datacenter. The routes listed here ignore the parameter `dc`.
     if let Some(other) = params.datacenter.as_deref().filter(|name| !name.eq_ignore_ascii_case(datacenter))
         && !matches!(
             endpoint,
@@ -147,9 +154,11 @@ async fn answer(
         api.info().access.check_rebinding(&head.headers).map_err(|report| keyspace.refuse(report))?;
     }
     if endpoint.is_for_callers_machine() {
+        // The route acts for the caller's machine, which is not known behind an untrusted proxy.
         identity::refuse_untrusted_proxy(head, api.info())?;
     }
     let own_agent = || Agent::of(head, &caller, api.info());
+    // Both values ask that the instances on the caller's own machine come first.
     if matches!(params.near.as_deref(), Some("_agent" | "_ip")) {
         params.near = Some(own_agent()?.name);
     }
@@ -195,8 +204,10 @@ async fn answer_from_catalog(
     selection.authorize(caller)?;
     let filter = ListFilter::compile(catalog::schema_of(selection.form), params).await?;
     let (view, index) = read::read(api, &shared.catalog_floor, caller, &selection, params).await?;
+    // Names match in any case, but a permission may hold only for the spelling that is registered.
     let selection = &selection.with_registered_spelling(&view);
     selection.service().map_or(Ok(()), |name| authorize_spelling(caller, &view, name))?;
+    // A large response waits for a share of this node's time before it is rendered.
     read::await_turn(api, catalog::response_bytes(selection, &view)).await?;
     let mut response =
         catalog::render(selection, &view, &api.info().settings.discovery.datacenter, &filter, params).await?;
@@ -222,6 +233,7 @@ pub fn fuzz(account: &Account, bytes: &[u8]) {
     }
 }
 
+/// Finds the caller. A token in the parameter `token` or in `X-Consul-Token` replaces `Authorization`.
 fn authenticate(api: &Api, head: &Parts, params: &Params) -> Result<Caller, Diagnostic> {
     let Some(bearer) = params.bearer(&head.headers) else {
         return api.info().access.authenticate(&head.headers, &head.extensions);

@@ -45,6 +45,7 @@ struct BenchRun {
     nodes: usize,
     points: Vec<Json>,
     elapsed: Duration,
+    /// The counts and latencies of all operations so far. The clones in the task share them.
     tallies: LoadStats,
     error: Option<String>,
 }
@@ -83,8 +84,10 @@ impl BenchParams {
         Ok(params)
     }
 
+    /// The workload for these parameters, with a random prefix for its keys (invariant 2).
     fn load(self) -> Result<BenchLoad, JsonResponse> {
         let salt = getrandom::u64().map_err(|e| bad_request(format!("cannot get random numbers: {e}")))?;
+        // `parse` has bounded all numbers, so no conversion fails.
         let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
         Ok(BenchLoad {
             prefix: format!("kvnode-bench-{salt:016x}-"),
@@ -200,6 +203,7 @@ impl BenchTask {
         }
     }
 
+    /// Writes the keys, measures, and deletes the keys even after a failure. Returns the first error.
     async fn run(&self, api: &Api, duration: Duration) -> Result<(), String> {
         let clients = connect(api).await;
         let Some(first) = clients.first() else { return Err("cannot connect to any node".to_owned()) };
@@ -245,6 +249,7 @@ fn point(before: &[OperationStats; 2], now: &[OperationStats; 2], took: Duration
     let [reads, writes] = [0, 1].map(|i| now[i].since(&before[i]));
     let (gets, changes) = (reads.per_second(took), writes.per_second(took));
     let both = reads.merged(&writes);
+    // `i` selects from p50, p90, p99 and so on. An interval without completed operations has no latency.
     let latency = |i: usize| (both.done > 0).then(|| both.quantiles()[i].1);
     json!({
         "at": Moment::now().stable_unix_ms(), "gets": gets, "changes": changes,
@@ -252,7 +257,8 @@ fn point(before: &[OperationStats; 2], now: &[OperationStats; 2], took: Duration
     })
 }
 
-/// Connects to this node and to other live members, up to `NODES_MAX` in total.
+/// Connects to this node and to other live members, up to `NODES_MAX` in total, with the token of the
+/// dashboard's user. Members that cannot be listed or reached are left out.
 async fn connect(api: &Api) -> Vec<Client> {
     let own = api.info().client_addr.to_string();
     let members = api.members().await.unwrap_or_default();
@@ -270,6 +276,7 @@ async fn connect(api: &Api) -> Vec<Client> {
             Some(token) => client.token(token),
             None => client,
         };
+        // Without routing, each client sends only to the node for which it was created.
         clients.extend(client.route_to_leader(false).connect().await);
     }
     clients

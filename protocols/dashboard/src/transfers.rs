@@ -1,7 +1,8 @@
 //! The snapshots that the members are sending to each other. Only its sender knows of a transfer, so this
 //! node asks each member for its member list, which shows that member's transfers.
 //!
-//! Invariant: however many pages are open, a member is asked at most twice a second. Without a page, none is.
+//! Invariant: however many browsers show the dashboard, a member is asked at most twice a second. If none
+//! shows it, no member is asked.
 
 use super::response::{Answer, api_error_json};
 use core::time::Duration;
@@ -29,14 +30,17 @@ pub(super) struct Transfers(Arc<Mutex<Survey>>);
 
 #[derive(Debug, Default)]
 struct Survey {
-    /// By client address.
+    /// The clients of the members that answered last time, by client address. They are reused.
     clients: BTreeMap<String, client::Client>,
+    /// The last result of `Transfers::json`, and its time.
     latest: Option<(Instant, Json)>,
 }
 
 impl Transfers {
     /// The running transfers, and the number of live members whose transfers are not known.
     pub(super) async fn json(&self, api: &Api) -> Answer {
+        // The lock is held during the calls, so that concurrent requests wait for these answers and reuse
+        // them.
         let mut survey = self.0.lock().await;
         if let Some((_, json)) = survey.latest.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
             return Ok(json.clone());
@@ -60,7 +64,8 @@ impl Transfers {
     }
 }
 
-/// The member list of the node at `address`, with the address and the client that has fetched it.
+/// The member list of the node at `address`, with the address and the client that has fetched it. `None`
+/// after any failure, so that the member counts as unknown.
 async fn members_at<'a>(
     info: &ServerInfo,
     address: &'a str,

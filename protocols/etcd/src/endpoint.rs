@@ -68,7 +68,8 @@ impl EtcdEndpoint {
         path == "/health" || Check::at(path).is_some()
     }
 
-    /// Whether the fast path may answer calls. It cannot wait for the node's identity, so that must be known.
+    /// Whether the fast path may answer calls. Responses carry the node's *identity*, its own ID and its
+    /// ring's. The fast path cannot wait for that, so it must be known.
     pub(crate) fn has_fast_path(&self) -> bool {
         self.node.identity.initialized()
     }
@@ -76,6 +77,7 @@ impl EtcdEndpoint {
     /// Handles a request whose path this API serves.
     pub(crate) async fn handle(&self, mut request: Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
+        // A path of the JSON gateway begins with one of several versions, so only the end is compared.
         let is_among = |paths: &[&str]| paths.iter().any(|end| path.ends_with(end));
         let needs_no_login = is_among(&LOGIN_PATHS)
             || EtcdEndpoint::is_probe(path)
@@ -83,6 +85,7 @@ impl EtcdEndpoint {
         let is_service = is_service(path);
         let account = request.body().account();
         let caller = if needs_no_login {
+            // Valid credentials still identify the caller here, and missing or wrong ones are no error.
             let known = self.caller(request.headers(), request.extensions());
             Ok(account.assign_to(known.unwrap_or(Caller::UNAUTHENTICATED)))
         } else {
@@ -99,6 +102,7 @@ impl EtcdEndpoint {
             ..self.node.serve(request.body().account(), caller, key_space)
         };
         if !is_service {
+            // JSON takes several times the memory of a protobuf response.
             let etcd = Etcd { collections: etcd.collections.for_json(), ..etcd };
             let answer = self.gateway.handle(&etcd, &mut request).await;
             return drain_request(answer, request.into_body());
@@ -135,6 +139,8 @@ impl EtcdEndpoint {
         let Some(token) = token.filter(|_| access.has_users()) else {
             return access
                 .authenticate(headers, extensions)
+                // A node that has not loaded the users yet reports `Unavailable`, so that clients try
+                // another.
                 .map_err(|report| unless_not_loaded(&report, Status::invalid_argument(USER_NAME_EMPTY)));
         };
         let bearer = HeaderValue::from_bytes(&[b"Bearer ", token.as_bytes()].concat());
@@ -170,6 +176,8 @@ impl Etcd {
             "v3electionpb.Election" => ElectionServer::new(etcd).call(request).await,
             _ => Ok(Status::unimplemented(format!("unknown service {path}")).into_http()),
         };
+        // A write that has run, but whose response does not fit into memory, gets etcd's status for an
+        // unknown outcome.
         match Status::from_header_map(response.headers()) {
             Some(status) if status.code() == Code::DeadlineExceeded => status_of_write(status).into_http(),
             Some(_) | None => translate_size_error(response, bytes_max),

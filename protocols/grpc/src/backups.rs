@@ -1,4 +1,4 @@
-//! `kvnode.v1.Backups`.
+//! The gRPC service `kvnode.v1.Backups`. Each method only converts its messages, and calls `service`.
 
 use crate::collections::collection_key;
 use crate::{GrpcApi, RpcResult};
@@ -35,6 +35,7 @@ impl Backups for GrpcApi {
         &self,
         _: Request<v1::AcknowledgeBackupRequest>,
     ) -> RpcResult<v1::AcknowledgeBackupResponse> {
+        // The task stores the backup's time in the ring. If it fails, this node still knows that time.
         _ = self.0.acknowledge_backup()?.await;
         Ok(Response::new(v1::AcknowledgeBackupResponse {}))
     }

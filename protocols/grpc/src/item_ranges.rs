@@ -1,4 +1,8 @@
-//! The operations that list and count keys in a transaction.
+//! The operations that list and count keys in a transaction. A call has these *ranges* after all its other
+//! operations.
+//!
+//! The same code serves a call with `forgets_writes`. It returns a transaction log with only the reads, which
+//! the client can commit to learn whether they still hold.
 
 use crate::GrpcApi;
 use crate::documents::count;
@@ -62,7 +66,8 @@ impl GrpcApi {
         })
     }
 
-    /// Serves a call of `Execute` on plain keys that lists ranges, or whose log is to lose its writes.
+    /// Serves a call of `Execute` on plain keys that has ranges or `forgets_writes`. Such a call cannot
+    /// commit.
     pub(crate) async fn execute_with_ranges(
         &self,
         parent: Option<TraceParent>,
@@ -74,6 +79,7 @@ impl GrpcApi {
             return Err(invalid("a call of Execute is malformed", cause, fix));
         }
         let (queries, forgets_writes) = (self.take_ranges(None, &mut r.operations)?, r.forgets_writes);
+        // `finishes` has one function for each remaining operation, which builds that operation's result.
         let (request, finishes) = self.prepare_execute(self.account(), r)?;
         let (mut done, views) = self.transact_and_list(parent, request, queries).await?;
         if forgets_writes {
@@ -87,6 +93,7 @@ impl GrpcApi {
         Ok(response)
     }
 
+    /// Converts one page of a range, and charges its memory to the call's account.
     pub(crate) async fn range_to_wire(&self, view: RangeView) -> Result<v1::ItemRangeResult, ApiError> {
         if view.has_more && view.items.last().is_some_and(|(key, _)| str::from_utf8(key.as_bytes()).is_err())
         {
@@ -97,6 +104,7 @@ impl GrpcApi {
                 Diagnostic::new(errors::VALUE_MALFORMED, "the listing cannot continue", cause, fix).into()
             );
         }
+        // Lists and objects take extra memory and time when they become trees of protobuf messages.
         let tree_bytes = view.items.iter().flat_map(|(_, record)| &record.value).map(wire_tree_bytes).sum();
         self.account().hold(Class::Responses, tree_bytes)?;
         self.hold_response(view.data_bytes + size_of::<v1::RangeItem>() * view.items.len())?;
@@ -110,6 +118,8 @@ impl GrpcApi {
             items: items.collect(),
             count: view.count,
             is_more: view.has_more,
+            // This tells the client that the node is not of release 0.9, which ignores `before`, `reverse`
+            // and `filter`.
             confirms_options: true,
         })
     }

@@ -1,4 +1,4 @@
-//! `kvnode.v1.Snapshots`.
+//! The gRPC service `kvnode.v1.Snapshots`, which opens, reads and releases clients' snapshots.
 
 use crate::documents::{document_to_wire, malformed, page_token};
 use crate::{GrpcApi, RpcResult};
@@ -15,6 +15,7 @@ use tonic::{Request, Response, async_trait};
 /// The life of a snapshot if the client sets none.
 const TTL_DEFAULT_S: u32 = 60;
 
+/// The ID as clients see it: 16 hex digits for the cut, and 16 that tell apart the snapshots which share it.
 fn id_to_wire(id: ClientSnapshotId) -> String {
     format!("{:016x}{:016x}", id.cut, id.reader)
 }
@@ -42,6 +43,7 @@ impl Snapshots for GrpcApi {
         let v1::SnapshotGetRequest { snapshot, mut keys } = r.into_inner();
         let names = keys.iter().map(|key| Key::new(key.as_bytes())).collect();
         let page = self.snapshot_get(id_from_wire(&snapshot)?, names).await?;
+        // This reserves the memory for converting the values.
         self.hold_items(page.found.iter().map(|found| &found.item)).await?;
         // The keys from `page.next` on did not fit, and the client has to ask for them again.
         keys.retain(|key| page.next.as_ref().is_some_and(|next| key.as_bytes() >= next.as_bytes()));
@@ -68,6 +70,7 @@ impl Snapshots for GrpcApi {
         let r = r.into_inner();
         let from = page_token(&r.page)?.map_or_else(|| Key::new(b""), |page| page.from);
         let page = self.snapshot_collections(id_from_wire(&r.snapshot)?, from).await?;
+        // The page has one item for each collection, whose key is the collection's name.
         let collection = |found: &Found| v1::SnapshotCollection {
             name: String::from_utf8_lossy(found.item.key.as_bytes()).into_owned(),
             revision: found.item.mod_revision,

@@ -85,7 +85,8 @@ impl Reader {
         pin!(stream.read_buf(&mut self.buffer)).poll(context).map(|read| read.is_ok_and(|read| read > 0))
     }
 
-    /// Reads more of a partly received request; `None` on timeout or end of file.
+    /// Reads more of a partly received request; `None` on timeout or end of file. The first call sets
+    /// `until`, the deadline for the whole request.
     async fn read_more(&mut self, until: &mut Option<Instant>) -> Option<()> {
         let until = *until.get_or_insert_with(|| Instant::now() + READ_TIMEOUT);
         timeout_at(until, poll_fn(|context| self.poll_more(context))).await.ok()?.then_some(())
@@ -93,6 +94,8 @@ impl Reader {
 
     /// Whether the client closed its sending side so long ago that it no longer gets its response.
     fn is_gone(&mut self, context: &mut Context<'_>) -> bool {
+        // Only a read shows that the client has closed. None is tried while further bytes are already
+        // waiting.
         if self.half_closed.is_none()
             && self.buffer.is_empty()
             && self.poll_more(context) == Poll::Ready(false)
@@ -150,6 +153,7 @@ impl JsonRpcConnection<'_> {
             is_ending
         };
         loop {
+            // This yields true once there are bytes of a request, and false if the connection is to end.
             let next = |context: &mut Context<'_>| {
                 if !reader.buffer.is_empty() {
                     return Poll::Ready(true);
@@ -166,6 +170,8 @@ impl JsonRpcConnection<'_> {
             used_at.set(self.core.cached_now());
             // Backpressure: under overload, clients wait here at little cost.
             self.core.wait_for_admission(&mut AdmissionTicket::default()).await;
+            // The connection closes after this response if it has been told to, or if its client should
+            // reconnect.
             post.head.is_last |= poll_fn(|context| Poll::Ready(poll_ending(context))).await;
             post.head.is_last |= self.endpoint.info().drain.has_expired(self.http.opened_at);
             if !self.answer(&mut reader, post, &used_at).await? {
@@ -206,17 +212,21 @@ impl JsonRpcConnection<'_> {
             JsonRpcDispatch::FastPath(call, request) => {
                 self.submit(&reader.socket, post.account, call, request);
                 // The call's account ends with the reply, because this task may stay parked after that. Any
-                // remaining work gets a new account.
+                // remaining work gets a new account. The task must not park after the last request, since it
+                // then has to close the connection.
                 let resume = || self.begin_call(&post.caller);
                 match reader.replied(!head.is_last).await {
                     None => return Ok(false),
+                    // The callback has sent the whole response.
                     Some(RemainingWork::Nothing) => return Ok(true),
+                    // The callback has built the response, but could not send all of it.
                     Some(RemainingWork::Bytes(bytes)) => {
                         let _unsent = resume()
                             .reserve(Class::Responses, bytes.len())
                             .map_err(|full| io::Error::other(full.message))?;
                         return reader.socket.write(&bytes).await.map(|()| true);
                     }
+                    // The callback has left the building of the response to this task.
                     Some(RemainingWork::All(all)) => {
                         let (account, (server, replied)) = (resume(), *all);
                         (
@@ -229,6 +239,7 @@ impl JsonRpcConnection<'_> {
                 }
             }
         };
+        // From here on, only the response counts against the memory budget.
         account.settle();
         let answer = match answer.map(|answer| account.attach(answer?.into())) {
             None => return Ok(false),
@@ -245,6 +256,7 @@ impl JsonRpcConnection<'_> {
 
     /// Submits a request to the core. The reply goes to the shared socket.
     fn submit(&self, socket: &Rc<SharedSocket>, account: Account, call: FastPathCall, request: Request) {
+        // `held` keeps the account open until the reply.
         let (socket, pages, held) = (Rc::downgrade(socket), Arc::clone(self.endpoint), account.clone());
         self.core.submit_timed(&account, request, move |reply, began, now| {
             drop(held);
@@ -311,6 +323,7 @@ impl JsonRpcConnection<'_> {
         };
         let account = self.begin_call(&caller);
         let caller = account.assign_to(caller);
+        // A small body is not counted. If there is no memory for a larger one, the slow path takes over.
         if head.body_bytes > Class::Requests.free_bytes() {
             account.hold(Class::Requests, head.body_bytes).ok()?;
         }

@@ -1,4 +1,7 @@
-//! A node's predecessor and successor list.
+//! A node's predecessor and its list of successors on Chord's circle.
+//!
+//! A *rank* orders peers clockwise: `a.rank(b)` is that of `b` seen from `a`, and `a.rank_from(p)` that of
+//! `a` seen from the position `p`. `a.is_between(b, c)` says that `b` lies between `a` and `c`.
 //!
 //! Invariants:
 //! 1. The list is clockwise, excludes this node, and skips no node that the first successor reported.
@@ -117,7 +120,8 @@ impl Neighbours {
             return Some(PositionNeighbours { predecessor: self.predecessor, successors });
         }
         // Otherwise it may lie between two adjacent nodes of the list. Near the list's end, too few
-        // successors follow it, and the lookup has to go on to a closer node.
+        // successors follow it, and the lookup has to go on to a closer node. If it lies right after this
+        // node (`nth` is 0), there is no closer one.
         let chain = [self.me].into_iter().chain(self.successors.iter().copied());
         let (nth, (before, _)) = chain
             .zip(&self.successors)

@@ -1,4 +1,5 @@
-//! Leader eligibility: finds the degraded members, which should not lead, from their gossiped entries.
+//! Finds the members that should not lead: the *degraded* ones, which are slow or get only small packets
+//! through, and a node at which a link has its bottleneck.
 //!
 //! Invariant: degradation is relative to the other members. If all nodes are equally delayed, as on a busy
 //! machine, none is slow. Likewise, none is degraded if large packets reach no node.
@@ -22,12 +23,14 @@ pub enum Degradation {
 
 /// The members with a scheduling delay far above the median, or with a packet size limit that most lack.
 pub fn find_degraded<'a>(all: impl Iterator<Item = &'a MemberInfo> + Clone) -> Vec<(NodeRef, Degradation)> {
+    // A `packet_bytes_max` of 0 means that no limit was detected.
     if all.clone().all(|m| m.scheduling_delay_ms < SLOW_DELAY_MS && m.packet_bytes_max == 0) {
         return Vec::new();
     }
     let mut delays: Vec<u16> = all.clone().map(|m| m.scheduling_delay_ms).collect();
     delays.sort_unstable();
     let median = delays.get(delays.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+    // The members with such a limit. They are degraded only while they are a minority.
     let narrow = all.clone().filter(|m| m.packet_bytes_max > 0).count();
     let why = |m: &MemberInfo| {
         if m.packet_bytes_max > 0 && narrow * 2 < delays.len() {

@@ -58,8 +58,10 @@ impl Grant {
         }
     }
 
-    /// Whether this allows everything that `other` does.
+    /// Whether this allows everything that `other` does. `access >= needed` expresses that writing includes
+    /// reading.
     pub fn includes(&self, other: &Grant) -> bool {
+        // A grant for many collections is included only in a wider one, or in the grant for all keys.
         if let Grant::Collections { names: others, access: needed, prefix: keys } = other {
             return match self {
                 Grant::Keys { collection: None, access, prefix } => access >= needed && prefix.is_empty(),
@@ -77,6 +79,7 @@ impl Grant {
             (Grant::Collections { names, access, prefix }, Some((Some(name), needed, span))) => {
                 *access >= needed && name.starts_with(names) && span.has_prefix(prefix.as_bytes())
             }
+            // A grant without a collection reaches into collections only if its prefix is empty.
             (Grant::Keys { collection: None, access, prefix }, Some((Some(_), needed, _))) => {
                 *access >= needed && prefix.is_empty()
             }
@@ -122,6 +125,7 @@ impl fmt::Display for Grant {
 
 /// The command that adds a permission to a user.
 pub fn grant_command(user: &str, grant: &Grant) -> String {
+    // After `--`, a name that starts with a hyphen is not taken for a flag.
     match user.starts_with('-') {
         true => format!("kvnode user grant {grant} -- {}", shell_word(user)),
         false => format!("kvnode user grant {} {grant}", shell_word(user)),

@@ -118,6 +118,7 @@ pub(crate) struct Slot {
     pub(crate) stored: Records,
     /// The key after the operations so far. `None` if it does not exist.
     pub(crate) entry: Option<Entry>,
+    /// Whether an operation has changed or deleted the key.
     pub(crate) is_written: bool,
     /// Whether the outcome depends on the stored value. Otherwise concurrent writes of the key do not
     /// conflict.
@@ -132,9 +133,12 @@ pub struct Draft {
     pub(crate) slots: BTreeMap<Key, Slot>,
     /// The sessions that are to lock a key, by ID, if they exist.
     pub sessions: BTreeMap<String, Session>,
+    /// The prefixes of `GetTree`. The commit requires that no key under them has been written since the read.
     pub(crate) read_trees: Vec<Key>,
+    /// The prefixes of `DeleteTree`.
     pub(crate) deleted_trees: Vec<Key>,
-    /// Keys of the deleted trees whose lock delay must outlive them.
+    /// Keys of the deleted trees whose *lock delay* must outlive them. That is the time after a holder's
+    /// session has ended in which no other session may lock the key.
     pub delayed_keys: BTreeSet<Key>,
 }
 
@@ -144,6 +148,7 @@ impl Draft {
         self.slots.insert(key, Slot { entry: stored.entry(), stored, ..Slot::default() });
     }
 
+    /// Applies the operations in order. It continues after a refusal, so that all refusals are reported.
     pub(crate) fn apply_all(&mut self, operations: &[Operation]) -> Outcome {
         let (mut outputs, mut refusals) = (Vec::new(), Vec::new());
         for (position, operation) in operations.iter().enumerate() {
@@ -184,6 +189,7 @@ impl Slot {
     ) -> Result<Option<Entry>, Refusal> {
         let name = String::from_utf8_lossy(key.as_bytes());
         let refuse = |text| Err(Refusal::Condition(text));
+        // `Set` and `Delete` succeed whatever the key's state is, so they do not count as reads.
         let before =
             if matches!(verb, Verb::Set(_) | Verb::Delete) { self.entry.clone() } else { self.read() };
         let holder = before.as_ref().and_then(|entry| entry.holder.clone());
@@ -194,7 +200,8 @@ impl Slot {
             Verb::Cas(_, index) if !(has_index(*index) || *index == 0 && before.is_none()) => {
                 refuse(format!("failed to set key {name:?}, index is stale"))
             }
-            // Locks are advisory.
+            // Locks are advisory, so anyone may write a held key, and the holder stays. The write resets
+            // `lock_index`, which counts the holders since the last plain write.
             Verb::Set(content) | Verb::Cas(content, _) => Ok(self.write(content, 0, holder)),
             Verb::Lock(content, id) if is_held_by(id) => Ok(self.write(content, lock_index, holder)),
             Verb::Lock(content, id) => {
@@ -246,14 +253,15 @@ impl Slot {
         }
     }
 
+    /// Returns the current entry, and notes that the outcome depends on it.
     fn read(&mut self) -> Option<Entry> {
         // After this transaction's own write, a read no longer depends on the stored value.
         self.is_read |= !self.is_written;
         self.entry.clone()
     }
 
-    /// A write that changes nothing keeps the `ModifyIndex`. Removing a TTL that another API has set is a
-    /// change.
+    /// Sets the key, and returns its entry. A write that changes nothing keeps the `ModifyIndex`. Removing a
+    /// TTL that another API has set is a change.
     fn write(&mut self, content: &Content, lock_index: u64, holder: Option<Holder>) -> Option<Entry> {
         let stored = self.stored.get(layout::Kind::Value);
         let is_same = |entry: &Entry| {
@@ -265,7 +273,7 @@ impl Slot {
             return self.read();
         }
         // A record changes once in a revision, so a key that is deleted and set again keeps its
-        // `CreateIndex`.
+        // `CreateIndex`. An index of `None` stands for the revision at which this transaction will commit.
         let create_index = stored.map(|item| item.create_revision);
         let Content { value, flags } = content.clone();
         self.entry = Some(Entry { value, flags, lock_index, holder, create_index, modify_index: None });

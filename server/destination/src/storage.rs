@@ -1,7 +1,9 @@
-//! What a bucket and a directory have in common.
+//! The file operations of a backup destination, which is a bucket or a directory.
 //!
-//! A bucket cannot rename, so a file is uploaded under its final name. Its receipt, the empty object
-//! `NAME.verified`, publishes it.
+//! A new file counts only once it is *published*. A directory receives it as `NAME.partial`, and publishes it
+//! by renaming. A bucket cannot rename, so the file is uploaded under its final name, and `NAME.partial` only
+//! marks it as unfinished. Its receipt, the empty object `NAME.verified`, publishes it. The trait's default
+//! methods are those of a bucket.
 //!
 //! Invariant: from its first stored byte until it is published or discarded, a full backup `NAME` has an
 //! entry `NAME.partial`. A delta needs none, because it counts only with its receipt, also in a directory.
@@ -28,7 +30,7 @@ pub trait Storage {
     fn location(&self) -> Location;
     /// The sizes of the files whose names have a prefix.
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic>;
-    /// Like `list`, but only the first files whose names are between the two ends of a range.
+    /// Like `list`, but only the first `files_max` files whose names are between the two ends of a range.
     fn list_range(
         &self,
         prefix: &str,

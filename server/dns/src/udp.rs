@@ -46,6 +46,7 @@ impl Socket {
         Ok(meta[0])
     }
 
+    /// Sends the response to a datagram, unless it is `None`. A failure is only logged, since clients retry.
     async fn reply(&self, to: &RecvMeta, response: Option<Vec<u8>>) {
         let Some(contents) = &response else { return };
         let transmit =
@@ -57,9 +58,13 @@ impl Socket {
     }
 }
 
+/// Answers queries forever. One that can be answered at once is answered in this loop. Any other gets a task,
+/// for which it needs a *slot*, one of the node's limited places for concurrent work.
 pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Responder>) {
     let socket = Arc::new(socket);
-    // Slow recursors must not take the slots of the queries about the zone, so they count as another tenant.
+    // Queries outside this node's DNS zone are forwarded to *recursors*, which may be slow. They must not
+    // take the slots of the other queries, so their account is charged to another tenant, that of the plain
+    // keys.
     let [of_zone, of_others] = [(); 2].map(|()| Connection::new(&responder.budget).begin_call());
     of_others.charge_to_plain_keys();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -78,6 +83,7 @@ pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Res
             warn!(client = %meta.addr, fix = TRUST_FIX, "ignored a DNS query from a public address");
             continue;
         }
+        // One read can return several coalesced datagrams, which begin every `stride` bytes.
         let datagrams = buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1));
         for datagram in datagrams {
             let Some(query) = Query::parse(datagram) else { continue };
@@ -90,7 +96,7 @@ pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Res
                 continue;
             }
             // The query has to wait, and needs a slot for that. Without one it is dropped, and its client
-            // retries.
+            // retries. `false` says that this is not a stale read.
             let Some(slot) = account.try_enter(Work::Lookup, false) else { continue };
             let socket = Arc::clone(&socket);
             task::spawn(async move {

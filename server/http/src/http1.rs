@@ -1,4 +1,8 @@
-//! HTTP/1 connections that hyper serves, on the runtime of the slow path.
+//! HTTP/1 connections that hyper serves. This is the *slow path*, which takes the requests that no fast path
+//! handles.
+//!
+//! A client is *direct* if it has asked whether an HTTP proxy is in between, and there is none
+//! (`repetition`).
 
 use super::body::{ClientBody, Source};
 use super::router::Router;
@@ -31,7 +35,8 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 static FEATURES: HeaderName = HeaderName::from_static("x-kvnode-features");
 const FEATURE_NAMES: &str = "raw-values, combined-items";
 
-/// Serves a connection until it ends.
+/// Serves a connection until it ends. That is when hyper is done with it, or when the client has closed its
+/// sending side and counts as gone. If the port closes, the current request is still answered.
 pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Result<()> {
     let (stream, is_queued) = (Mutex::new(stream), AtomicBool::new(false));
     let service = service_fn(|mut request: Request<Incoming>| {
@@ -46,7 +51,8 @@ pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Resu
                 repetition::mark_direct(response.headers_mut());
                 response.headers_mut().insert(&FEATURES, HeaderValue::from_static(FEATURE_NAMES));
             }
-            // Closing an idle connection instead would race with the client's next request.
+            // The node wants this client to reconnect, and says so in a response. Closing the connection
+            // while it is idle would race with the client's next request.
             if router.server.api.info().drain.has_expired(router.client.opened_at) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }

@@ -34,7 +34,8 @@ struct Buffer {
     unread_bytes: usize,
     /// The size of the last chunk that was read. It counts until the reader returns for the next.
     lent_bytes: usize,
-    /// The reader has paid for the next so many bytes.
+    /// The number of coming bytes for which the reader has reserved memory itself, so that `grant` need not
+    /// cover them.
     prepaid_bytes: usize,
     grant: Grant,
     /// `None` for the empty body of `RequestStream::ended`.
@@ -43,6 +44,7 @@ struct Buffer {
     is_closed: bool,
     error: Option<BodyError>,
     reader: Option<Waker>,
+    /// Woken when the reader is dropped, so that the pump ends.
     pump: Option<Waker>,
 }
 
@@ -68,11 +70,13 @@ impl Buffer {
 
     fn push(&mut self, data: &[u8]) -> Result<(), BodyError> {
         self.unread_bytes += data.len();
+        // Bytes that do not fit are discarded, so their share of the window is returned at once.
         if let Err(report) = self.grant.resize(self.counted_bytes()) {
             self.unread_bytes -= data.len();
             self.reopen_window(data.len());
             return Err(BodyError::OverBudget(report));
         }
+        // Small frames are merged, so that they do not each cost an allocation.
         match self.chunks.back_mut() {
             Some(last) if last.len() + data.len() <= PAYLOAD_BYTES_MAX => last.extend_from_slice(data),
             _ if data.is_empty() => {}
@@ -94,6 +98,7 @@ impl Buffer {
         Poll::Ready(Ok(()))
     }
 
+    /// Ends the body. Only the first end counts.
     fn close(&mut self, end: Result<(), BodyError>) {
         if !core::mem::replace(&mut self.is_closed, true) {
             self.error = end.err();
@@ -106,6 +111,7 @@ impl Buffer {
         }
     }
 
+    /// Shrinks the grant to the bytes that still count.
     fn release_surplus(&mut self) {
         self.grant.force(self.counted_bytes());
     }
@@ -157,7 +163,7 @@ impl RequestStream {
         }
     }
 
-    /// Declares that the reader has paid for the chunk that it read last, and for the next `bytes`.
+    /// Declares that the reader has reserved memory for the chunk that it read last and the next `bytes`.
     pub(crate) fn set_prepaid(&mut self, bytes: usize) {
         let buffer = &mut *self.0.lock();
         (buffer.lent_bytes, buffer.prepaid_bytes) = (0, bytes);
@@ -202,6 +208,7 @@ impl Drop for RequestPump {
     fn drop(&mut self) {
         let buffer = &mut *self.buffer.lock();
         buffer.pump = None;
+        // If the connection ends before the body, the reader must not take that body for a complete one.
         if !buffer.is_closed {
             buffer.close(Err(BodyError::Broken(h2::Error::from(h2::Reason::CANCEL).into())));
             buffer.wake_reader();

@@ -83,6 +83,8 @@ pub(crate) fn trim_before(expected_bytes: usize) {
     trim_after(NEXT_TRIM.get()[0], ring::to_u64(expected_bytes));
 }
 
+/// Trims, unless it is before `earliest`, or the process cannot have come near its limit yet. Every
+/// `RELEASE_INTERVAL`, it returns free memory in any case.
 fn trim_after(earliest: Option<Instant>, expected_bytes: u64) {
     let (threshold, now) = (TRIM_ABOVE_BYTES.load(Ordering::Relaxed), Instant::now());
     if threshold > 0 && now >= NEXT_RELEASE.get() {
@@ -92,7 +94,8 @@ fn trim_after(earliest: Option<Instant>, expected_bytes: u64) {
     if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(now) < earliest {
         return;
     }
-    // A node hardly grows faster than a byte in a nanosecond.
+    // A node hardly grows faster than a byte in a nanosecond. With 100 MB left below the threshold, for
+    // example, the size need not be read for 100 ms.
     let after_growth = |bytes| now.checked_add(Duration::from_nanos(bytes));
     if after_growth(expected_bytes) < SAFE_UNTIL.get() {
         return;

@@ -1,8 +1,8 @@
 //! The threads that write a durable node's write-ahead log (WAL).
 //!
-//! The event loop hands one batch at a time to the writer thread, which encodes, writes and syncs it. A
-//! second thread deletes obsolete segments and preallocates the next, so that neither delays a commit. A
-//! third one looks for damage (`scrub`).
+//! The event loop hands one batch at a time to the *writer* thread, which encodes, writes and syncs it. The
+//! *maintenance* thread deletes obsolete segments and preallocates the next, so that neither delays a commit.
+//! The *scrubber* thread looks for damage (`scrub`).
 //!
 //! Invariants:
 //! 1. The event loop never waits for the disk.
@@ -174,6 +174,8 @@ fn spawn(
     thread.map(drop)
 }
 
+/// Runs maintenance at each wakeup, until the writer has ended. A full disk is not fatal, so that work is
+/// left for a later wakeup.
 fn maintain(maintenance: &Maintenance, wakeups: &Receiver<()>) -> Result<(), Error> {
     while wakeups.recv().is_ok() {
         match maintenance.run() {
@@ -196,6 +198,7 @@ enum WriterFailure {
 struct Writer {
     wal: Wal,
     presence: Presence,
+    /// When the presence of all files was last checked.
     checked_all_at: Instant,
     maintenance_failures: Receiver<Error>,
     maintenance: Maintenance,
@@ -204,7 +207,9 @@ struct Writer {
     to_loop: mpsc::UnboundedSender<WalInput>,
     wake_maintenance: SyncSender<()>,
     peak_bytes: Arc<AtomicU64>,
+    /// The end position of the last synced batch.
     position: u64,
+    /// What the event loop was last told about the space.
     space: WalSpace,
     /// The scrubber's thread ends when this is dropped.
     demand_scrub: Sender<()>,
@@ -213,6 +218,8 @@ struct Writer {
 }
 
 impl Writer {
+    /// Writes batches until the event loop ends. A storage error is returned, and ends the process, unless
+    /// files of the WAL have vanished.
     fn run(mut self, queue: &Receiver<WalJob>) -> Result<(), Error> {
         let vanished = match self.write_all(queue) {
             Ok(()) => return Ok(()),
@@ -278,6 +285,7 @@ impl Writer {
         let mut is_reported = false;
         let position = loop {
             match self.wal.append(batch) {
+                // The event loop has ended, so nothing waits for this batch.
                 Err(Error::Full { .. }) if self.to_loop.is_closed() => return Ok(()),
                 Err(e @ Error::Full { .. }) => {
                     if !core::mem::replace(&mut is_reported, true) {
@@ -294,6 +302,7 @@ impl Writer {
                 result => break result?,
             }
         };
+        // A sync also succeeds on a deleted file, so the files are checked first (invariant 3).
         self.check_files()?;
         self.notify(WalInput::Synced(position));
         self.stats.record_batch(position - self.position, began.elapsed());
@@ -313,6 +322,7 @@ impl Writer {
                 self.notify(WalInput::Damaged(last_batch));
             }
         } else if self.stats.set_damaged(false) {
+            // `set_damaged` has returned true, which means that a repair has just ended.
             info!(dir = %self.stats.path.display(), "the damaged data was written again from memory");
         }
         Ok(())

@@ -236,6 +236,7 @@ fn size_of(bytes: usize) -> String {
 
 /// The error for a value above the size limit.
 pub fn value_too_long(size_bytes: usize, limit_bytes: usize) -> Diagnostic {
+    // The limit itself shows whether it is the one for the numbers of an addition.
     let fix = if limit_bytes == NUMBER_BYTES_MAX {
         "this limit applies only to additions; read the number, add to it in the client, and put the sum"
     } else {
@@ -339,6 +340,7 @@ pub fn refusal_of(
         value: value.filter(|v| v.as_bytes().len() <= CONFLICT_VALUE_BYTES_MAX).map(value_to_wire),
         exists,
     });
+    // The error's details have a limited size, so a long key is not listed in them.
     let conflicts = conflict.into_iter().filter(|c| c.key.len() <= CONFLICT_VALUE_BYTES_MAX).collect();
     ApiError::with_conflicts(report, conflicts)
 }
@@ -368,6 +370,7 @@ pub fn patch_error(error: PatchError, key: &str, patch: Option<&Patch>) -> Diagn
     match error.operation {
         Some(index) => {
             let member = if error.reason == PatchReason::FromNotFound { "from" } else { "path" };
+            // The path is named only if the patch is well-formed, but does not fit the document.
             let path =
                 patch.filter(|_| code.is_conflict()).and_then(|patch| patch.operation_member(index, member));
             let path = path.map(key_text);

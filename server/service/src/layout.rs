@@ -1,5 +1,5 @@
 //! Changes the number of copies or the placement rule. The core checks quorums and memory, and this module
-//! the disks.
+//! checks the disks.
 
 use crate::Api;
 use crate::convert::{node, to_u32};
@@ -91,6 +91,7 @@ impl Api {
         request: &v1::ChangeLayoutRequest,
     ) -> Result<v1::ChangeLayoutResponse, ApiError> {
         let change = change_of(request)?;
+        // A dry run comes first, because its forecasts are needed to check the disks.
         let mut report = self.plan_layout(change, true).await?;
         if report.wanted != report.before {
             self.check_disks(&report).await?;
@@ -126,7 +127,8 @@ impl Api {
         }
     }
 
-    /// Refuses a change for which a member's disk is too small. Fewer copies always fit.
+    /// Refuses a change for which a member's disk is too small. Fewer copies always fit. A member that does
+    /// not report its disk in time is not checked.
     async fn check_disks(&self, report: &LayoutReport) -> Result<(), ApiError> {
         let members = self.members().await?;
         let grows = |f: &&Forecast| f.node.id.is_durable() && report.wanted.copies >= report.before.copies;
@@ -155,8 +157,10 @@ impl Api {
         Ok(())
     }
 
+    /// A member's disk, from its status. `None` if the member has none, or cannot be asked.
     async fn disk_of(&self, member: &v1::Member) -> Option<v1::Disk> {
         let status = if member.is_self {
+            // The default caller is this node, so the client needs no permission to monitor.
             self.on_behalf_of(Caller::default()).status().await.ok()?
         } else {
             let mut builder = self.info.client_of(member.client_address.clone()).route_to_leader(false);

@@ -1,4 +1,5 @@
-//! Chooses the keys that the readiness probe reads if its usual key gets no answer.
+//! Chooses the keys that the readiness probe reads if its usual key, `PROBE_KEY`, gets no answer. That key's
+//! partition may be down while others still serve, so these keys are from partitions that seem to work.
 
 use messages::api::{Impairment, NodeStatus, PartitionView};
 use ring::{NodeId, Partitions};
@@ -21,8 +22,9 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Vec<K
             view.members.iter().map(|(n, is_alive)| (n.id, *is_alive && !is_gone(n.id))).collect();
         votes.values().filter(|can_vote| **can_vote).count() > votes.len() / 2
     };
-    // Without a replica, a view shows the target placement, which soon leaves out the members that are down.
-    // So a known leader is better evidence of a quorum.
+    // If this node has no replica of a partition, its view shows the target members, which soon leave out
+    // those that are down. A known leader is better evidence of a quorum. So partitions without one are used
+    // only if no partition with a quorum has one.
     let with_quorum = views.iter().filter(has_quorum);
     let has_leader = with_quorum.clone().any(|view| view.leader.is_some());
     let served: BTreeMap<_, _> = with_quorum
@@ -33,7 +35,8 @@ pub(crate) fn with_quorum(status: &NodeStatus, views: &[PartitionView]) -> Vec<K
     let Some(partitions) = partitions else { return Vec::new() };
     let mut leaders: BTreeSet<_> = served.values().flatten().collect();
     let count = KEYS_MAX.min(if has_leader { leaders.len() } else { served.len() });
-    // Keys are hashed, so candidates are tried until they fall into the wanted partitions, each leader once.
+    // Keys are hashed, so candidates are tried until enough fall into partitions of `served`. `remove`
+    // succeeds only once for each leader, so that the keys have different leaders.
     let is_wanted = |key: &Vec<u8>| {
         served
             .get(&partitions.locate(key).0)

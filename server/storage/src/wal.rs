@@ -1,7 +1,8 @@
 //! Appends batches to the WAL.
 //!
-//! Each batch is written as one frame into the *active* segment. When a frame does not fit, that segment is
-//! *sealed*, and the WAL continues in the *spare* segment, which `maintenance` has allocated in advance.
+//! The WAL is a sequence of files, the *segments*. Each batch is written as one frame into the *active*
+//! segment. When a frame does not fit, that segment is *sealed* with an end mark of one sector, and the WAL
+//! continues in the *spare* segment, which `maintenance` has allocated in advance.
 //!
 //! Invariants:
 //! 1. At most one frame is unsynced.
@@ -43,6 +44,7 @@ pub(crate) fn usable_segment_bytes(bytes: u64) -> u64 {
 /// After a failed sync, the page cache can hold data that is marked clean but is not on disk. So the last
 /// frame and the zeros after it are written again, however they look.
 pub(crate) fn repair_tail(folder: &Folder, state: &LogState) -> Result<(), Error> {
+    // These files were prepared as the next segment, but hold no batch.
     folder.remove(SPARE_SEGMENT)?;
     folder.remove(NEXT_SEGMENT)?;
     if let Some(number) = state.unused_segment {
@@ -190,11 +192,14 @@ impl Wal {
     }
 
     fn seal_damaged_segment(&mut self) -> Result<(), Error> {
+        // Only a sealed segment can be deleted. The seal has to wait while a frame is unsynced or has found
+        // no space (invariants 1 and 4).
         let is_due = self.maintenance.damaged_segment() == Some(self.active.number)
             && !self.has_unsynced_batch
             && self.refused.is_none();
         // On a full disk, the rest of the segment is needed for votes.
         if is_due && !self.space(self.free_bytes()?).is_exhausted {
+            // No frame is waiting, so the new segment needs no more than the usual size.
             self.start_segment(0)?;
         }
         Ok(())
@@ -241,7 +246,8 @@ impl Wal {
     }
 
     fn update_maintenance(&self) {
-        // The last batch is always kept, because a restart continues from its header.
+        // The batches before `retain_from` are obsolete, so maintenance may delete their segments. The last
+        // batch is always kept, because a restart continues from its header.
         let retain_from = self.last_header.retain_from.min(self.last_header.number);
         self.maintenance.set_retain_from(retain_from);
         self.maintenance.set_synced(self.active.number, self.offset);
@@ -260,6 +266,7 @@ impl Wal {
         };
         let frame_bytes = header.frame_bytes();
         header.end_position = self.last_header.end_position.saturating_add(frame_bytes);
+        // The frame counts as refused until its write has succeeded.
         assert!(
             self.refused.replace(header).is_none_or(|refused| refused == header),
             "a refused batch has changed"
@@ -321,6 +328,7 @@ impl Wal {
             folder.rename(temporary, segment_name(number))
         };
         let completed = folder.discard_if_full(temporary, complete());
+        // In both cases the spare is gone: it was renamed, or deleted for lack of space.
         if is_spare && matches!(completed, Ok(()) | Err(Error::Full { .. })) {
             self.maintenance.forget_spare();
         }

@@ -94,7 +94,8 @@ impl JointResult {
 /// What the leader has found out about a joint commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JointOutcome {
-    /// Its keys were in the expected states. It has committed if its evaluation is complete.
+    /// Its keys were in the expected states. It has committed if its evaluation is complete, which means that
+    /// all its updates, such as additions, could be computed.
     Evaluated(Arc<JointResult>),
     /// These keys have changed since they were read.
     Conflict(Vec<Key>),

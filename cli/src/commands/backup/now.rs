@@ -1,4 +1,4 @@
-//! `backup --now`.
+//! `backup --now`: asks the ring to save a backup to its destination, and waits until it is verified.
 
 use super::download::diagnose_stream;
 use crate::backups::retry::Retry;
@@ -9,6 +9,8 @@ use client::v1::{SaveBackupRequest, SaveBackupResponse};
 use errors::Diagnostic;
 use serde_json::json;
 
+/// Requests the backup, with retries. If the destination is a fork, `take_over` makes this ring the copy
+/// whose backups count from now on.
 pub(super) async fn run(
     target: &ClientOptions,
     take_over: bool,
@@ -19,7 +21,9 @@ pub(super) async fn run(
     let SaveBackupResponse { file, bytes, is_unchanged, warnings } = loop {
         match client.save_backup(SaveBackupRequest { take_over }).await.map_err(diagnose_stream) {
             Ok(saved) => break saved,
+            // The ring's status confirms an outage, so the error is reported without retries.
             Err(report) if outage::is_cause_of(&report, target).await => return Err(report),
+            // This pauses before the next attempt, or returns the error if there is to be none.
             Err(report) => retry.after_backup(&client, report).await?,
         }
     };

@@ -50,6 +50,7 @@ struct CollectionLedger {
     keys: BTreeMap<Vec<u8>, KeyState>,
     /// Keys that were written or deleted again, or appeared after the first pass.
     changed: BTreeSet<Vec<u8>>,
+    /// The keys that this run has deleted at the destination, because the source had deleted them.
     removed: usize,
     bytes: usize,
     passes: usize,
@@ -61,7 +62,8 @@ struct CollectionLedger {
 }
 
 impl CollectionLedger {
-    /// Compares one key of both rings, and returns the write that is needed.
+    /// Compares one key of both rings, and returns the write that is needed. With `overwrites`, the source
+    /// also wins over what other clients have written at the destination.
     fn compare(
         &mut self,
         source: Option<Item>,
@@ -71,6 +73,7 @@ impl CollectionLedger {
         let key = &source.as_ref().or(destination.as_ref())?.key;
         let state = self.keys.get(key).copied();
         let written_revision = state.and_then(KeyState::revision);
+        // A write is conditional on this revision of the destination's key, where 0 means that it is absent.
         let expected = destination.as_ref().map_or(0, |t| t.changed);
         let Some(item) = source else {
             let item = destination?;
@@ -89,6 +92,7 @@ impl CollectionLedger {
                 KeyState::Copied(expected)
             }
             Some(t) if is_equal(&t) => KeyState::Skipped(expected),
+            // The destination has another value, which this run has not seen there before.
             Some(_) if !overwrites && written_revision != Some(expected) => KeyState::Differs,
             // Another client has deleted the copy. A leased key is written again instead, because it may have
             // expired at the destination while its holder was still renewing it at the source.
@@ -175,6 +179,7 @@ impl CollectionCopier {
         Ok(has_converged)
     }
 
+    /// The source's collections. `list_patiently` repeats an incomplete listing a few times.
     async fn list(&mut self) -> Result<Vec<CollectionSummary>, Diagnostic> {
         // A list that is too long stays so: there is no point in waiting for it in every pass.
         let listed = if self.are_all_listed {
@@ -187,7 +192,7 @@ impl CollectionCopier {
         Ok(collections)
     }
 
-    /// Returns whether there was nothing to write.
+    /// Compares a collection in both rings, and writes the differences. Returns whether there were none.
     async fn pass(&self, name: &str, ledger: &mut CollectionLedger) -> Result<bool, Diagnostic> {
         self.leases.sync(name).await.map_err(diagnose)?;
         let (mut source, mut destination) = (Reader::new(&self.from, name), Reader::new(&self.to, name));
@@ -201,6 +206,7 @@ impl CollectionCopier {
                 leased.push(write);
                 continue;
             }
+            // Keys that are not UTF-8 go through etcd's API, so they cannot share a batch with the others.
             let is_text = |w: &Write| w.item.text_key().is_some();
             let is_full = batch.len() >= BATCH_KEYS_MAX || bytes + write.item.data_bytes() > BATCH_BYTES_MAX;
             if is_full || batch.last().is_some_and(|last| is_text(last) != is_text(&write)) {
@@ -213,6 +219,7 @@ impl CollectionCopier {
         ledger.flush(&mut writer, batch).await?;
         leased.sort_by_key(|w| w.item.created);
         for write in leased {
+            // This is false if the lease has ended at the source, and the key with it.
             if self.leases.ensure(name, write.item.lease).await.map_err(diagnose)? {
                 ledger.flush(&mut writer, vec![write]).await?;
             }

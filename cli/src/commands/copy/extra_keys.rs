@@ -40,7 +40,8 @@ pub(super) struct ExtraKeys {
     held: ByCollection,
 }
 
-/// Splits keys into batches whose names are either all UTF-8 or all binary.
+/// Splits keys into batches within the limits. A batch's keys are either all UTF-8 or all binary, because
+/// binary keys can be written only through etcd's API.
 fn batches(keys: &[Found]) -> impl Iterator<Item = &[Found]> {
     let (mut count, mut bytes) = (0, 0);
     keys.chunk_by(move |(last, _), (next, _)| {
@@ -81,10 +82,12 @@ fn owner(record: &[u8]) -> &[u8] {
 
 /// The extra keys of a collection: those that are held, and the others.
 async fn of_collection(copier: &KeyCopier, name: &str) -> Result<(Vec<Found>, Vec<Found>), Diagnostic> {
+    // The IDs of the leases that the source has.
     let mirrored = leases::ids(&copier.from, name).await.map_err(diagnose)?;
     let (mut source, mut destination) = (Reader::new(&copier.from, name), Reader::new(&copier.to, name));
     let (mut extra, mut held) = (Vec::new(), BTreeSet::new());
     while destination.peek().await?.is_some() {
+        // This takes the next key from both rings in order. It is extra if only the destination has it.
         let (None, Some(item)) = source.next_beside(&mut destination).await? else { continue };
         if item.lease != 0 && !mirrored.contains(&item.lease) && ttl_of(LeaseId(item.lease)).is_none() {
             held.insert(owner(&item.key).to_vec());
@@ -107,7 +110,8 @@ impl ExtraKeys {
         let mut held = ByCollection::new();
         let mut unheld = BTreeMap::from([(None, absent(&copier.from, &unlisted).await.map_err(diagnose)?)]);
         let listed = list_patiently(&copier.to).await.map_err(diagnose)?.collections;
-        // The list may be incomplete, but those that were copied are known.
+        // A copied collection is compared if the copy has seen signs of extra keys, even if this list lacks
+        // it. All other collections of the destination are compared too.
         let others =
             listed.into_iter().map(|summary| summary.name).filter(|name| !collections.has_copied(name));
         for name in Vec::from_iter(collections.with_extra_keys().chain(others)) {
@@ -163,6 +167,7 @@ async fn delete_plain(to: &Client, keys: &[Found]) -> Result<Vec<Found>, Error> 
     let mut left = Vec::new();
     for (found, result) in keys.iter().zip(plain::write(to, &deletions).await?) {
         match result {
+            // A conflict with version 0 means that the key no longer exists.
             Ok(_) | Err(Error::NotFound(_) | Error::Conflict { version: 0, .. }) => {}
             Err(Error::Conflict { .. } | Error::Unknown(_)) => left.push(found.clone()),
             Err(e) => return Err(e),
@@ -176,7 +181,8 @@ async fn delete_items(to: &Client, name: &str, keys: &[Found]) -> Result<Vec<Fou
     let deletion = |(key, version): &Found| Write::deletion(key, *version);
     let (mut writer, mut left) = (Writer::new(to, name), Vec::new());
     if writer.apply(&Vec::from_iter(keys.iter().map(deletion))).await?.is_none() {
-        // One key that has changed must not keep the others.
+        // `None` means a conflict or an unknown outcome. A batch is atomic, so the keys are now deleted
+        // singly: one key that has changed must not keep the others.
         for found in keys {
             left.extend(writer.apply(&[deletion(found)]).await?.is_none().then(|| found.clone()));
         }

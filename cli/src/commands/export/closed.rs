@@ -1,5 +1,5 @@
-//! Exports the keys of a node that is closed to clients. Such a node still takes a partial backup, so they
-//! come from that.
+//! Exports the keys of a node that is closed to clients. Such a node refuses reads, but still takes a
+//! *partial* backup, which may lack some partitions. So the export downloads one, and takes the keys from it.
 
 use super::sink::{Sink, temporary_unwritable};
 use super::{Counts, Export};
@@ -56,6 +56,7 @@ pub(super) async fn write(
         }
         Ok(())
     })?;
+    // `collections` gets those with an exported key, and `all_collections` every one in the backup.
     let (mut counts, mut collections) = (Counts { missing, ..Counts::default() }, BTreeSet::new());
     let mut all_collections = BTreeSet::<String>::new();
     read(&file, |entry, expires_at_ms| {
@@ -74,6 +75,8 @@ pub(super) async fn write(
                 return Ok(());
             }
         };
+        // `--collection` selects one collection, and `--collections` those with a prefix. Either excludes the
+        // plain keys.
         let is_covered = match &collection {
             Some(name) => export.covers(name) && export.collection.as_ref().is_none_or(|only| only == name),
             None => export.collection.is_none() && export.collections.is_none(),
@@ -88,10 +91,12 @@ pub(super) async fn write(
             }
             None => counts.plain_keys += 1,
         }
+        // Without a time of expiry, the whole TTL is exported.
         let left = expires_at_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms())));
         let key = key.as_bytes().to_vec();
         sink.write(Record { collection, key, value, ttl: left.or(ttl), expires_at_ms, flags: None })
     })?;
+    // This lets the export notice a `--prefix` that seems to have meant a collection's name.
     for name in all_collections.difference(&collections) {
         export.count_collection(&mut counts, name.clone(), 0);
     }

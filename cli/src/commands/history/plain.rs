@@ -1,4 +1,4 @@
-//! The retained changes of a plain key.
+//! `history` for a plain key: the changes that a rule has kept, the newest first.
 
 use crate::client_error::{self, not_found};
 use crate::keys::show::{time_text, value_json, value_line};
@@ -44,7 +44,7 @@ fn to_json(change: &PlainChange) -> Json {
     json
 }
 
-/// Why a key may have had earlier changes.
+/// Explains why the kept history starts where it does, and so may lack earlier changes.
 fn start_text(start: Start) -> &'static str {
     match start {
         Start::Rule => "changes from before the rule was added are not kept",
@@ -55,6 +55,7 @@ fn start_text(start: Start) -> &'static str {
     }
 }
 
+/// Converts an error. If no rule covers the key, the user may have meant a key of a collection.
 fn diagnose(error: Error) -> Diagnostic {
     let report = client_error::diagnose(error);
     if report.code != errors::NO_HISTORY {
@@ -63,7 +64,7 @@ fn diagnose(error: Error) -> Diagnostic {
     Diagnostic { fix: format!("add --collection NAME if the key is in one, or {}", report.fix), ..report }
 }
 
-/// Shows up to about `limit` changes before a version.
+/// Shows up to about `limit` changes before the version `before`, or with `None` the latest ones.
 pub(super) async fn list(
     client: &Client,
     key: &str,

@@ -24,7 +24,9 @@ const GROWTH_MAX: usize = 4;
 
 /// Shared by the calls of one restore.
 pub(super) struct Pace {
+    /// The size of the next part. At `FAST_BYTES`, blocks are no longer split.
     part_bytes: AtomicUsize,
+    /// Held while a block is sent in parts, so that other blocks do not share the slow link with it.
     turn: Mutex<()>,
 }
 
@@ -57,12 +59,15 @@ impl Pace {
         Ok(())
     }
 
+    /// Awaits a call that sends `bytes`, and sets the size of the next part from its duration.
     async fn measure<E>(&self, bytes: usize, call: impl Future<Output = Result<(), E>>) -> Result<(), E> {
         let began = Instant::now();
         let result = call.await;
         let (took, current) = (began.elapsed(), self.part_bytes());
+        // The bytes that would take `CALL_TIME` at this speed.
         let fitting = u128::from(ring::to_u64(bytes)) * CALL_TIME.as_millis() / took.as_millis().max(1);
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
+        // A call that was in time never shrinks the parts, since it may have been the small end of a block.
         let next = match result {
             Err(_) => PART_BYTES_MIN,
             Ok(()) if took > CALL_TIME => fitting.min(current),

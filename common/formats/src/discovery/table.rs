@@ -1,4 +1,5 @@
-//! The decoded records of one kind. A clone shares them, and a change copies only its path in the tree.
+//! A table of the registry's decoded records of one kind, such as instances or checks. It is a persistent
+//! tree: a clone shares the records, and a change copies only its path in the tree.
 
 use super::records::{Id, decode};
 use rpds::RedBlackTreeMapSync;
@@ -14,6 +15,7 @@ const STRING_BYTES: usize = 32;
 
 /// The approximate memory of a record.
 pub fn record_bytes(key: &Key, value: &Value) -> usize {
+    // The value is JSON, so each string has two quotes.
     let strings = value.as_bytes().iter().filter(|byte| **byte == b'"').count() / 2;
     RECORD_BYTES + STRING_BYTES * strings + 3 * key.as_bytes().len() + value.as_bytes().len()
 }
@@ -52,6 +54,7 @@ impl<T> Stored<T> {
 pub(super) struct Space {
     pub(super) used_bytes: usize,
     pub(super) bytes_max: usize,
+    /// Whether a record has been left out because it did not fit.
     pub(super) has_overflowed: bool,
 }
 
@@ -79,13 +82,13 @@ impl<T: DeserializeOwned> Table<T> {
         self.0.iter()
     }
 
-    /// The records of one node.
+    /// The records of one node in Consul's sense, which is a host of services.
     pub fn of_node<'a>(&'a self, node: &'a str) -> impl Iterator<Item = (&'a Id, &'a Arc<Stored<T>>)> {
         self.0.range(Id::new(node, "")..).take_while(move |(id, _)| id.node == node)
     }
 
-    /// Replaces or removes a record, and returns the previous one. A record that is malformed or does not fit
-    /// counts as absent.
+    /// Replaces a record with that in `item`, or removes it if `item` has no value. Returns the previous
+    /// record. A new record that is malformed or does not fit counts as absent.
     pub(super) fn apply(
         &mut self,
         id: &Id,

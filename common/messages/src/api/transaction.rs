@@ -1,4 +1,7 @@
 //! A call of a transaction, and its result.
+//!
+//! A transaction works on plain keys. If its commit has a point (`TxRequest::once`), that commit may also
+//! edit one collection, which is meant by "the collection" below.
 
 use super::{Failure, Reply};
 use crate::commit::{CommitPoint, OnceCommit};
@@ -24,7 +27,7 @@ pub struct TxRequest {
     pub is_retry: bool,
     /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
-    /// How long a retry needs its turn, and may wait for it.
+    /// For a retry after a conflict: how long its last run took, and how long it may wait for its turn.
     pub pace: Pace,
     /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one
     /// instant.
@@ -75,7 +78,8 @@ impl TxResponse {
         TxResponse { log, results, outcome, edited: None, next_point: None, point_lifetime, turn: None }
     }
 
-    /// The result of the collection's edit, whichever of its branches has run.
+    /// The result of the edit in the collection. If one of the edit's comparisons has failed, that is the
+    /// result of its failure branch.
     pub fn edit_result(&self) -> Option<&EditResult> {
         if let TxOutcome::Denied(Denial::Collection(CollectionDenial::ConditionFailed(edited))) =
             &self.outcome
@@ -109,7 +113,8 @@ pub enum TxOutcome {
 }
 
 impl TxOutcome {
-    /// Whether other clients have changed or locked keys of either kind, so that a retry can commit.
+    /// Whether other clients have changed or locked plain keys, or keys of the collection, so that a retry
+    /// can commit.
     pub fn is_conflict(&self) -> bool {
         matches!(
             self,

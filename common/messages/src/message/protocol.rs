@@ -1,4 +1,5 @@
-//! The peer protocol of each message.
+//! Finds the oldest peer protocol that has a message, so that a node of the previous release is sent only
+//! what it can decode.
 //!
 //! Only the variants that this release adds are named, and those that can contain one. The module `tests`
 //! fails for a new variant until it is listed there. The contents of a snapshot are not classified: they
@@ -21,6 +22,8 @@ impl Protocol {
     /// Whether a connection with this protocol can carry the message.
     #[inline]
     pub fn carries(self, message: &Message) -> bool {
+        // `and` is the newer of two protocols. The first test spares the usual case a walk through the
+        // message.
         self == Protocol::NEWEST || self.and(message.protocol_min()) == self
     }
 }
@@ -48,6 +51,7 @@ trait Wire {
     fn needs(&self) -> Protocol;
 }
 
+/// The oldest protocol that can decode all the parts.
 fn all<'a, T: Wire + 'a>(parts: impl IntoIterator<Item = &'a T>) -> Protocol {
     parts.into_iter().map(T::needs).fold(Protocol::OLDEST, Protocol::and)
 }
@@ -107,6 +111,7 @@ impl Wire for PaxosBody<Command> {
 impl Wire for Entry<Command> {
     fn needs(&self) -> Protocol {
         match &self.command {
+            // A command needs the protocol that goes with the lowest feature level that allows it.
             EntryPayload::Apply(command) => command.level_min().protocol_min(),
             EntryPayload::Join | EntryPayload::Shared(_) => Capability::SharedLogs.protocol(),
             _ => Protocol::OLDEST,

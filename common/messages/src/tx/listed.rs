@@ -24,6 +24,7 @@ pub const LISTED_RANGES_MAX: usize = 100;
 ///
 /// The partitions' versions are close to each other, so each is encoded as its difference from the one
 /// before, usually in one to three bytes. The lowest bit says whether another recovery id follows.
+/// For example, the versions 100 and 103 with the recovery id 0 are encoded as 200 and 6.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadPoints(Arc<[ReadPoint]>);
 
@@ -135,6 +136,7 @@ impl TxLog {
     /// Adds the guard of a range. A further page only extends the guard of its listing, whose read points are
     /// earlier.
     pub fn record_range(&mut self, new: ListedRange) {
+        // A listing reads the partitions at different times, so the reads are no longer those of one instant.
         self.has_consistent_reads = false;
         // An adjacent range that the old listing did not ask for gets its own guard. Under the old guard it
         // would be checked from earlier read points, when a retry had not yet reserved it.
@@ -143,6 +145,7 @@ impl TxLog {
         let Some(old) = self.trailer.ranges.iter_mut().find(is_continued) else {
             return self.trailer.ranges.push(new);
         };
+        // The union of the two passed ranges, within what was asked for. An end of `None` is unbounded.
         let mut both = old.asked.clone();
         both.start_at((&old.passed.from).min(&new.passed.from));
         if let (Some(old_end), Some(new_end)) = (old.passed.end(), new.passed.end()) {
@@ -192,7 +195,7 @@ pub struct RangeCheck {
 /// What a scan of the current plain keys does for a transaction, or for a watch of whole transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScanRole {
-    /// It lists or counts, and its page has the read points.
+    /// It lists or counts, and its page has the read points. A retried transaction also reserves the range.
     Listing(Option<Arc<RangeReservation>>),
     /// It reads no keys. Its page has at least one key if a range has changed, or may have.
     Check(Arc<RangeCheck>),

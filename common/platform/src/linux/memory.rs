@@ -26,8 +26,11 @@ pub fn memory_limit_bytes() -> Option<u64> {
 /// process, and a scheduler that fills the machine with other containers evicts those first.
 #[derive(Debug)]
 pub struct MemoryPools {
+    /// The root of the file system, which tests replace.
     root: PathBuf,
+    /// The process's cgroups and their ancestors, as far as their limits are below the machine's memory.
     cgroups: Vec<PathBuf>,
+    /// Whether the process's own cgroup has such a limit, so that the machine is not a pool.
     is_allotted: bool,
 }
 
@@ -73,6 +76,7 @@ impl MemoryPools {
     }
 }
 
+/// The content of a file. It is empty if the file cannot be read, since many exist only on some systems.
 fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
@@ -87,6 +91,7 @@ fn machine_bytes(root: &Path) -> Option<u64> {
     Some(field(&text(&root.join("proc/meminfo")), "MemTotal:")? << 10)
 }
 
+/// The lowest limit that is set on the cgroup itself. Without a limit, v2 has the word `max`.
 fn own_limit_bytes(group: &Path) -> Option<u64> {
     LIMITS.iter().filter_map(|name| text(&group.join(name)).trim().parse().ok()).min()
 }
@@ -97,12 +102,13 @@ fn cgroup_limit_bytes(group: &Path) -> Option<u64> {
     own.chain(field(&text(&group.join("memory.stat")), "hierarchical_memory_limit")).min()
 }
 
-/// A cgroup's own figure for its usage includes the page cache, which a durable node fills. So this adds up
-/// what cannot be dropped.
+/// The state of a cgroup with a limit. Its own figure for its usage includes the page cache, which a durable
+/// node fills. So this adds up what cannot be dropped: anonymous and shared memory.
 fn cgroup_pool(group: &Path) -> Option<MemoryPool> {
     let (total_bytes, stat) = (cgroup_limit_bytes(group)?, text(&group.join("memory.stat")));
     let sum =
         |anonymous, shared| Some(field(&stat, anonymous)?.saturating_add(field(&stat, shared).unwrap_or(0)));
+    // The first names are those of v2, and the second those of v1.
     let used_bytes = sum("anon", "shmem").or_else(|| sum("total_rss", "total_shmem"))?;
     Some(MemoryPool { total_bytes, available_bytes: total_bytes.saturating_sub(used_bytes) })
 }
@@ -127,9 +133,11 @@ fn cgroups(root: &Path) -> (Vec<PathBuf>, BTreeSet<PathBuf>) {
     let own: Vec<&str> = own.collect();
     for mount in mounts(&text(&root.join("proc/self/mountinfo"))) {
         let at = root.join(mount.at.strip_prefix("/").unwrap_or(&mount.at));
+        // The root of the mount is tried too, because in a container it is the container's cgroup.
         for path in own.iter().copied().chain(["/"]) {
             // A container may see host paths while only its own cgroup is mounted.
             let below = path.strip_prefix(mount.root.trim_end_matches('/')).unwrap_or(path).trim_matches('/');
+            // Such a cgroup lies outside the part of the hierarchy that is mounted.
             if below.split('/').any(|part| part == "..") {
                 continue;
             }

@@ -1,6 +1,8 @@
 //! An agent's own registry, which has the records of one host. The agent answers from it while the ring is
 //! unavailable or behind.
 //!
+//! A `Subject` names what a write concerns: an instance, a check, or only the state of a check with a TTL.
+//!
 //! Invariants:
 //! 1. The host is always alive in it, and no TTL expires by itself.
 //! 2. How a check is run comes only from the agent's callers, never from the ring.
@@ -54,16 +56,21 @@ impl HostRegistry {
     pub fn new(host: String) -> HostRegistry {
         let mut new =
             HostRegistry { host, datacenter: String::new(), registry: Registry::new(1, usize::MAX) };
+        // This check says that the host is alive (invariant 1).
         let health =
             CheckRecord { status: Status::Passing, ttl_s: Some(HOST_TTL_S), ..CheckRecord::default() };
         new.write_check(HOST_CHECK, health);
         new
     }
 
+    /// The registry's ID of this host's instance or check `local`. An empty `local` stands for the host
+    /// itself.
     fn id(&self, local: &str) -> Id {
         Id::new(&self.host, local)
     }
 
+    /// Stores records, or removes those with `None`. They come from no collection, so their revisions and
+    /// leases are placeholders.
     fn commit(&mut self, writes: Vec<(Kind, Id, Option<Value>)>) {
         let item = |(kind, id, value): (Kind, Id, _)| {
             let (key, lease) = (kind.key(&id), LeaseId::NONE);
@@ -107,6 +114,7 @@ impl HostRegistry {
         Ok(removed)
     }
 
+    /// Checks a write as a node would, and returns the records that it changes.
     fn plan(&self, write: &HostWrite, caller: &Caller) -> Result<Vec<(Kind, Id, Option<Value>)>, Error> {
         if let Some(other) =
             write.datacenter.as_ref().filter(|name| !name.eq_ignore_ascii_case(&self.datacenter))
@@ -143,6 +151,7 @@ impl HostRegistry {
             // check was deregistered.
             let keeps_own = is_newer_here(Subject::Check(local.clone()))
                 || own.and(theirs).is_some() && is_newer_here(Subject::TtlState(local.clone()));
+            // A check without a `service_id` belongs to the host. Any other needs its instance.
             let has_owner = |check: &&CheckRecord| {
                 check.service_id.is_empty() || self.contains(&Subject::Service(check.service_id.clone()))
             };

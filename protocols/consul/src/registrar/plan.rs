@@ -3,8 +3,10 @@
 //! A TTL check that is not critical has a *heartbeat* record, an empty marker on a lease with the check's
 //! TTL. A plan grants, renews and revokes those leases.
 //!
-//! Invariant: they apply together, and only if every record that they write or depend on is still as in that
-//! state.
+//! A *node* here is Consul's: a host of services.
+//!
+//! Invariant: a plan's writes apply together, and only if every record that they write or depend on is still
+//! as in that state.
 
 use formats::discovery::host::HOST_CHECK;
 use formats::discovery::records::{
@@ -35,7 +37,7 @@ pub(crate) struct Plan<'a> {
     /// The records that must be unchanged at the commit. They include those of `writes`.
     reads: BTreeSet<(Kind, Id)>,
     writes: BTreeMap<(Kind, Id), Write>,
-    /// Comparisons and operations on ranges.
+    /// The comparisons and deletions that concern whole ranges. The commit adds `reads` and `writes` to them.
     txn: Txn,
     /// The leases of heartbeats that stay, which are renewed before the commit.
     renewals: Vec<LeaseId>,
@@ -83,6 +85,7 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Makes the commit conflict if this record changes meanwhile.
     pub(crate) fn depend_on(&mut self, kind: Kind, id: &Id) {
         self.reads.insert((kind, id.clone()));
     }
@@ -171,7 +174,8 @@ impl<'a> Plan<'a> {
         self.registry.checks_of(id).iter().for_each(|check| self.remove_check(&Id::new(&id.node, &check.id)));
     }
 
-    /// Deletes ranges, so that the transaction is small however much the node has.
+    /// Removes a node with all its records. It deletes ranges, so that the transaction is small however many
+    /// there are.
     pub(crate) fn remove_node(&mut self, node: &str) {
         for kind in [Kind::Check, Kind::Heartbeat, Kind::Node, Kind::Service, Kind::Probe] {
             self.txn.success.push(Op::Delete { span: records_of(kind, node), include_previous: false });
@@ -215,6 +219,7 @@ impl<'a> Plan<'a> {
         }
         let mut granted = Vec::new();
         let result = self.submit(collections, &mut granted).await;
+        // After a commit, the replaced leases are unused. If certainly nothing was applied, the new ones are.
         let unused = match result {
             Ok(true) => self.obsolete_leases,
             Ok(false)
@@ -229,6 +234,8 @@ impl<'a> Plan<'a> {
         result
     }
 
+    /// Grants the new leases, which it adds to `granted`, and runs the transaction. Returns false after a
+    /// conflict.
     async fn submit(
         &self,
         collections: &Collections,

@@ -1,4 +1,4 @@
-//! Changes to a collection from a page.
+//! The dashboard's requests that change a collection: writing or deleting a key, and revoking a lease.
 //!
 //! Invariants:
 //! 1. A key is written or deleted only if it has the version that the request names.
@@ -12,6 +12,8 @@ use service::Api;
 use service::error::collection_error;
 use store::{CollectionEdit, Condition, Key};
 
+/// The condition in the field `if`, which must be given (invariant 1). The version 0 means that the key is
+/// absent, and a collection compares revisions as `i64`.
 fn required_condition(body: &Json) -> Result<Condition, JsonResponse> {
     match condition_of(body)? {
         Condition::Absent | Condition::Version(0) => Ok(Condition::Absent),
@@ -23,6 +25,7 @@ fn required_condition(body: &Json) -> Result<Condition, JsonResponse> {
 
 pub(super) async fn put(api: &Api, name: &Key, body: &Json) -> Answer {
     let (key, condition) = (key_of(body)?, required_condition(body)?);
+    // A request without a key names the empty one. That may be changed if it exists, but is not created.
     if key.as_bytes().is_empty() && condition == Condition::Absent {
         return Err(bad_request("\"key\" is empty"));
     }

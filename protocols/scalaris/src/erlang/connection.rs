@@ -1,5 +1,8 @@
 //! Reads an authenticated client's frames and starts their calls, on the connection's thread.
 //!
+//! The client speaks Erlang's distribution protocol. A frame is a length followed by that many bytes. Its
+//! *envelope* says whether it is a call, and who gets the result.
+//!
 //! Invariants:
 //! 1. A call that has started is answered before the connection closes, so a client that resends after a
 //!    graceful close does not repeat it.
@@ -80,6 +83,8 @@ pub(crate) async fn serve(
         _ = poll_when_woken(ending) => {}
         ended = frames.read_all(connection) => return ended,
     }
+    // The node is ending the connection. Calls that have started keep the sending side open until they are
+    // answered (invariant 1).
     timeout(LINGER, copy(&mut frames.socket, &mut sink())).await?.map(drop)
 }
 
@@ -89,6 +94,7 @@ impl Frames {
             self.fill(LENGTH_BYTES).await?;
             let length = Reader(&self.buffer).number(LENGTH_BYTES).unwrap_or(0);
             self.buffer.advance(LENGTH_BYTES);
+            // This waits while too many calls are open or unsent (invariant 3).
             let call = connection.outbox.begin_call().await;
             if length == 0 {
                 // An empty frame is a *tick*, which keeps the connection alive. Erlang ticks when it is idle,
@@ -129,15 +135,18 @@ impl Frames {
         connection: &Rc<Connection>,
     ) -> io::Result<()> {
         let start = self.buffer.split_to(length.min(self.buffer.len()));
+        // The envelope is at the start, so even a frame that is skipped can be answered (invariant 2).
         let envelope = Envelope::parse(&start, &connection.node).unwrap_or_default();
         let bytes_max = connection.server.frame_bytes_max;
         let mut grant = call.account.grant(Class::Requests);
         let mut admitted = if length > bytes_max {
             Err(too_large("it has", length, bytes_max))
         } else {
-            // The value will be in memory twice: in the decoder, and in the message that the core sends.
+            // The value will be in memory twice: in the decoder, and in the message that the core sends. If
+            // memory is short, only one `length` is taken until the frame has arrived.
             call.account.with_room(|| grant.resize_ahead(2 * length, length)).await.map_err(ApiError::from)
         };
+        // A frame that is refused, or is no call, is read and discarded.
         let is_kept = admitted.is_ok() && envelope.call.is_some();
         let mut frame = Vec::with_capacity(if is_kept { length } else { 0 });
         let mut rest = (&mut self.socket).take(u64::try_from(length - start.len()).unwrap_or(u64::MAX));
@@ -153,6 +162,7 @@ impl Frames {
         if admitted.is_ok() {
             admitted = call.account.with_room(|| grant.resize(2 * length)).await.map_err(ApiError::from);
         }
+        // The memory stays charged to the call until it is answered.
         grant.hand_over();
         connection.dispatch_large(call, envelope, admitted.map(|()| frame));
         Ok(())

@@ -1,4 +1,4 @@
-//! The node's name.
+//! The name of this node in Erlang's distribution protocol, such as `node@host`.
 //!
 //! A client gives up unless the name in the server's challenge is the one that it dialled, but it never sends
 //! that name, so the node has to guess. With a configured host there is only one name. Without one, the *full
@@ -22,6 +22,7 @@ const REJECTIONS_MAX: usize = 256;
 /// The names under which clients dial this node.
 #[derive(Debug)]
 pub(crate) struct NodeNames {
+    /// The part of the name before `@`.
     alive: String,
     full: String,
     /// The addresses of this machine's host name; `None` if the name has a configured host.
@@ -68,13 +69,17 @@ impl NodeNames {
             let is_local = client.from.is_loopback() || client.from == client.to;
             let is_host_dialled =
                 addresses.contains(&client.to) || host == "localhost" && client.to == Ipv4Addr::LOCALHOST;
+            // An Erlang runtime whose own host has no dot or colon uses short names (`erl -sname`), and so
+            // cannot have dialled an address. A library is judged by whether it has connected to an address
+            // of that host.
             let is_likely = if client.is_runtime { !host.contains(['.', ':']) } else { is_host_dialled };
             is_local && is_likely && !self.take_rejection(client.name)
         });
         if uses_own_host { format!("{}@{host}", self.alive) } else { self.full.clone() }
     }
 
-    /// Notes that `client` hung up on the name `offered`, so that its retry gets the full name.
+    /// Notes that `client` hung up on the name `offered`, so that its retry gets the full name. That would
+    /// not help a runtime, which was offered another name only because it cannot dial an address.
     pub(crate) fn rejected(&self, client: &Dialler<'_>, offered: &str) {
         if offered != self.full && !client.is_runtime {
             let mut rejections = self.rejections.lock();
@@ -83,6 +88,7 @@ impl NodeNames {
         }
     }
 
+    /// Whether this client has just rejected the name with its own host. A rejection counts only once.
     fn take_rejection(&self, client: &str) -> bool {
         let mut rejections = self.rejections.lock();
         rejections.retain(|(_, at)| at.elapsed() < RETRY_TIME_MAX);
@@ -91,7 +97,7 @@ impl NodeNames {
     }
 }
 
-/// The addresses to which this machine's host name resolves.
+/// The addresses to which this machine's host name resolves. It is empty if the lookup fails or times out.
 pub(crate) async fn host_addresses() -> Vec<IpAddr> {
     let host = platform::host_name();
     let resolved = timeout(LOOKUP_TIMEOUT, net::resolve(&host, 0)).await;

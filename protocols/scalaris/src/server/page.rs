@@ -39,6 +39,7 @@ impl Server {
                 response
             }
         };
+        // HTTP/2 forbids this header.
         if head.version > Version::HTTP_11 {
             response.headers_mut().remove(header::CONNECTION);
         }
@@ -53,6 +54,7 @@ impl Server {
         _ = account.with_room(|| account.reserve(Class::Requests, 2 * body.len())).await;
         let calls =
             envelope::calls_within(page, kind, body, &|bytes| Ok(account.hold(Class::Requests, bytes)?));
+        // If memory is short, the parser's freed copies are returned to the system before the calls run.
         account.trim_before_copying();
         self.answer_calls(calls).await
     }
@@ -73,6 +75,7 @@ impl Server {
         match body.read_to_end(limit).await {
             Ok(body) => {
                 let text = self.answer_body(page, kind, body).await;
+                // The call has set this flag if there was no memory for its value.
                 let is_refused = self.is_refused.load(Ordering::Relaxed);
                 respond(if is_refused { StatusCode::INSUFFICIENT_STORAGE } else { StatusCode::OK }, text)
             }
@@ -84,7 +87,7 @@ impl Server {
     }
 }
 
-/// Whether the calls may run on the connection's thread.
+/// Whether the calls may take the fast path.
 pub(crate) fn are_quick(calls: &Calls) -> bool {
     match calls {
         Calls::One(item) => is_quick(item),
@@ -121,6 +124,7 @@ fn refusal(code: StatusCode, error: Error) -> Response<String> {
     respond(code, envelope::body_of(Some(answer)))
 }
 
+/// A response that closes the connection, because the request's body was not read to its end.
 fn closing(code: StatusCode) -> Response<String> {
     let mut response = respond(code, "\n");
     response.headers_mut().insert(header::CONNECTION, CLOSE);

@@ -57,12 +57,14 @@ impl<'a> Entry<'a> {
 
     /// Describes a request by the permission that it needs.
     pub(crate) fn of_permission(permission: Permission<'a>) -> Entry<'a> {
+        // The empty key stands for all plain keys, which are those with the empty prefix.
         let plain = |action, key: &'a [u8]| match key {
             [] => Entry::of_prefix(action, key),
             _ => Entry { action, collection: None, target: Target::Key(key) },
         };
         let inside = |action, name, scope| {
             let target = match scope {
+                // The action concerns the whole collection, or no key at all, like the grant of a lease.
                 Scope::All | Scope::Any => Target::None,
                 Scope::Range(range) => Target::Range(range),
                 Scope::Key(key) => Target::Key(Key::as_bytes(key)),
@@ -113,6 +115,7 @@ impl<'a> Entry<'a> {
         } else if let Outcome::Denied(code) = outcome {
             member(line, "code", code);
         }
+        // Only the record of a user or a role has permissions.
         if let Target::Record(key, record) = self.target
             && let Some(permissions) = permissions::of_record(key, record)
         {
@@ -121,6 +124,7 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Appends `,"name":value` to a JSON object that has a member already. `name` is not escaped.
 pub(super) fn member(line: &mut Vec<u8>, name: &str, value: impl Serialize) {
     [",\"", name, "\":"].iter().for_each(|part| line.extend_from_slice(part.as_bytes()));
     serde_json::to_writer(line, &value).expect("JSON can be written to memory");

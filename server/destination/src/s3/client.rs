@@ -104,7 +104,9 @@ impl<'a> Call<'a> {
 }
 
 enum AccessKey {
+    /// A key from the environment.
     Fixed(Credentials),
+    /// Keys that expire, with the service that issues them and a cache of the current one.
     Temporary(Box<Issuer>, Arc<KeyCache>),
 }
 
@@ -169,11 +171,12 @@ impl S3Client {
         tokio::task::block_in_place(|| runtime.block_on(within(limit, work)))
     }
 
-    /// Makes a call whose response has no content, and returns its ETag.
+    /// Makes a call whose response has no content, and returns its ETag, if the server has sent one.
     pub(super) fn change(&self, call: &Call<'_>) -> Result<Option<String>, Diagnostic> {
         match self.retried(|| self.send(call)) {
             Ok(response) => Ok(header(&response, "etag").map(str::to_owned)),
             Err(e)
+                // What was to be deleted is gone already.
                 if call.method == Method::Delete
                     && matches!(e.code.as_str(), "NoSuchKey" | "NoSuchUpload") =>
             {
@@ -191,7 +194,8 @@ impl S3Client {
         self.retried(|| self.send_for_document(call, root)).map_err(|e| self.diagnose(call, e))
     }
 
-    /// A response with the status 200 can still hold an error, or be cut off.
+    /// Makes one attempt of `document`. A response with the status 200 can still hold an error, or be cut
+    /// off.
     pub(super) fn send_for_document(&self, call: &Call<'_>, root: &str) -> Result<XmlDocument, S3Failure> {
         match XmlDocument::parse(&self.wait(call.timeout(), self.send(call)?.body(DOCUMENT_BYTES_MAX))?) {
             Some(document) if document.root == root => Ok(document),
@@ -258,9 +262,11 @@ impl S3Client {
         }
         let region = header(&response, "x-amz-bucket-region").map(str::to_owned);
         let has_request_id = header(&response, "x-amz-request-id").is_some();
+        // If the body of an error cannot be read, the status alone is reported.
         let body = self.wait(SILENCE_MAX, response.body(DOCUMENT_BYTES_MAX)).unwrap_or_default();
         let body = XmlDocument::parse(&body).unwrap_or_default();
         let is_of_s3 = has_request_id || region.is_some() || body.first("Code").is_some();
+        // A refusal without any sign of S3 is blamed on the proxy, if one sees the requests.
         if !is_of_s3 && let Some(refusal) = self.server.refusal_of_proxy(status) {
             return Err(refusal.into());
         }
@@ -272,6 +278,7 @@ impl S3Client {
             self.lacks_conditions.store(true, Ordering::Relaxed);
             return self.send(call);
         }
+        // Another attempt may also succeed with the corrected time, or with a new temporary key.
         let is_renewable = match &self.access_key {
             AccessKey::Temporary(_, cache) => cache.note_refusal(&key, &failure),
             AccessKey::Fixed(_) => false,
@@ -279,6 +286,8 @@ impl S3Client {
         Err(S3Failure { is_transient: failure.is_transient || was_skewed || is_renewable, ..failure })
     }
 
+    /// The access key to sign with. A temporary one is fetched from its issuer when the cache needs a new
+    /// one.
     fn current_key(&self) -> Result<Credentials, S3Failure> {
         let (issuer, cache) = match &self.access_key {
             AccessKey::Fixed(key) => return Ok(key.clone()),
@@ -291,6 +300,7 @@ impl S3Client {
                 Ok((response.status, response.body(DOCUMENT_BYTES_MAX).await?))
             });
             let (key, expiry_s) = issuer.parse(answer, &proof)?;
+            // The expiry is compared with the server's time (invariant 3).
             let lifetime_s = expiry_s - tls::now() - self.skew_s.load(Ordering::Relaxed);
             Ok((key, Duration::from_secs(u64::try_from(lifetime_s).unwrap_or(0))))
         })
@@ -335,7 +345,7 @@ impl S3Client {
 }
 
 impl Drop for S3Client {
-    /// Does not wait for a name lookup that has timed out.
+    /// Shuts the runtime down without waiting, because a name lookup that has timed out may still block it.
     fn drop(&mut self) {
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
     }

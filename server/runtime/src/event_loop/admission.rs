@@ -45,10 +45,13 @@ impl AdmissionTicket {
 #[derive(Debug, Default)]
 pub(super) struct RequestAdmission {
     iteration: u64,
-    /// Requests admitted in this iteration, and the time of the first.
+    /// The number of requests admitted in this iteration.
     admitted: usize,
+    /// When the first of them was admitted.
     since: Time,
+    /// The queue of connections, by their numbers.
     waiting: BTreeMap<u64, Waker>,
+    /// The last number that a connection has drawn.
     number_last: u64,
     /// If set, this iteration is reserved for queue numbers up to this one.
     woken_up_to: Option<u64>,
@@ -68,12 +71,13 @@ impl RequestAdmission {
         let is_woken =
             |last| ticket.iteration == Some(self.iteration) || ticket.number.is_some_and(|n| n <= last);
         if has_budget && (ticket.has_priority || self.woken_up_to.is_none_or(is_woken)) {
+            // A connection that has queued keeps its waiting time for all its requests in this iteration.
             if ticket.number.is_some() {
                 ticket.waited = now.since(ticket.queued_at);
             } else if ticket.iteration != Some(self.iteration) {
                 ticket.waited = Duration::ZERO;
             }
-            // A task with priority measures the wait of each of its requests.
+            // A task with priority measures the wait of each of its requests itself, so none is added here.
             self.waited = if ticket.has_priority { Duration::ZERO } else { ticket.waited };
             (ticket.number, ticket.iteration) = (None, Some(self.iteration));
             return Poll::Ready(());
@@ -99,8 +103,8 @@ impl RequestAdmission {
     /// Wakes the head of the queue. If true, another iteration must follow even if nothing is submitted.
     #[must_use]
     pub(super) fn end_iteration(&mut self) -> bool {
-        // Invariant 2: it wakes twice as many as this iteration had room for. While the budget is not spent,
-        // that number keeps doubling.
+        // Invariant 2: if the budget was spent, twice as many connections are woken as requests were
+        // admitted. Otherwise the previous limit is doubled.
         let fitting = if core::mem::take(&mut self.is_spent) { self.admitted } else { self.wakes_max };
         self.wakes_max = (2 * fitting).clamp(2, REQUESTS_PER_ITERATION_MAX);
         (self.iteration, self.admitted, self.woken_up_to) = (self.iteration + 1, 0, None);

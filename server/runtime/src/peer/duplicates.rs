@@ -31,6 +31,7 @@ pub async fn find_duplicate(
     let search = async {
         loop {
             match ask_all(peers, addrs).await {
+                // This duplicate is still starting, and may yet give up its id.
                 Some(duplicate) if !duplicate.is_serving && Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL).await
                 }
@@ -45,11 +46,13 @@ pub async fn find_duplicate(
             found = &mut search => break found,
             Ok((stream, from)) = listener.accept(), if answers.len() < ANSWERS_MAX => {
                 let peers = Arc::clone(peers);
+                // `false` refuses the connection, after the peer has learned who this node is.
                 answers.spawn(async move { drop(answer_peer(stream, from, &peers, false).await) });
             }
             Some(_) = answers.join_next() => {}
         }
     };
+    // Handshakes that have begun are completed, because a duplicate may need the answer.
     answers.detach_all();
     found
 }
@@ -60,6 +63,8 @@ async fn ask_all(peers: &Arc<Peers>, addrs: &[SocketAddr]) -> Option<Duplicate> 
     for addr in addrs.iter().copied().filter(|addr| *addr != peers.me.addr) {
         let peers = Arc::clone(peers);
         asked.spawn(async move {
+            // An address that does not answer has no duplicate. A claim to this node's id can make this node
+            // stop, so it is believed only from a peer that meets the requirements for a token or an address.
             let answer = ask_identity(addr, &peers).await.ok();
             let Answer { welcome, identity, .. } = answer.filter(|answer| answer.is_credible)?;
             peers.note_duplicate(welcome.sender, welcome.ring, &identity)

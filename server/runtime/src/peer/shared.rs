@@ -60,13 +60,17 @@ pub struct Peers {
     pub(super) frame_ring: Mutex<Option<RingId>>,
     /// The number of messages that are queued or being written, over all links.
     waiting: AtomicUsize,
+    /// The current connection problem of each address, for the node's reports.
     problems: Mutex<BTreeMap<SocketAddr, PeerError>>,
+    /// Whether a ring rejects this node's release or security settings, so that it must not create a ring.
     lockout: Mutex<Lockout>,
     traffic: Arc<Traffic>,
     budget: Arc<Budget>,
     /// Memory budgets for large inbound and outbound frames.
     pub(super) inbound: FrameBudget,
     pub(super) outbound: FrameBudget,
+    /// The large writes that this node has sent to leaders, so that their return in a log entry needs no
+    /// copy.
     pub(crate) forwarded: ForwardedWrites,
     /// What is on its way between the event loop and the transport's thread, if there is one.
     pub(super) to_core: InTransit,
@@ -211,7 +215,7 @@ impl Peers {
         }
     }
 
-    /// Rate-limits log lines about `ip` to one a minute per kind.
+    /// Whether a warning of this kind about `ip` may be logged now, which is so once a minute.
     pub(super) fn may_log(&self, ip: IpAddr, kind: &'static str) -> bool {
         let now = Instant::now();
         let mut warned_at = self.warned_at.lock();
@@ -236,6 +240,7 @@ impl Peers {
     /// Replaces one link's part of that number.
     pub(super) fn replace_waiting(&self, before: usize, now: usize) {
         if before != now {
+            // If the number has fallen, the wrapping addition subtracts.
             self.waiting.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
         }
     }
@@ -252,7 +257,8 @@ impl Peers {
         true
     }
 
-    /// Whether the other side of a handshake claims this node's id.
+    /// Whether the other side of a handshake is another process with this node's id. One with a different
+    /// ring name does not count.
     pub(super) fn is_duplicate(&self, peer: NodeRef, identity: &Identity) -> bool {
         peer.id == self.me.id && peer.addr != self.me.addr && self.identity.name_conflict(identity).is_none()
     }

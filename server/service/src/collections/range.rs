@@ -6,7 +6,9 @@
 //!    one key long, with `has_more` set and the full count.
 //! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
 //!
-//! In a query, a limit of 0 means none, and a revision of 0 means the current one.
+//! In a query, a limit of 0 means none, and a revision of 0 means the current one. A node has a limited
+//! number of *slots* for each kind of expensive work. A range needs one to read further pages, and another
+//! once it is large.
 
 use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page, page_of};
 use runtime::budget::{Class, Work};
@@ -74,6 +76,8 @@ impl Collections {
         loop {
             let found = self.pages(collection, range, first.take(), self.size_limits()).await;
             tries += 1;
+            // A compaction can overtake the revision between two pages. A read of the current state then
+            // starts again at a newer one.
             let may_retry = range.revision == 0 && tries < ATTEMPTS_MAX;
             if !matches!(found, Err(CollectionError::Store(StoreError::Compacted(_)))) || !may_retry {
                 return found;
@@ -90,6 +94,7 @@ impl Collections {
         page_of(self.query(collection, first_page(range.clone())).await?)
     }
 
+    /// Reads all pages of a range at one revision, and assembles them within `limits`.
     async fn pages(
         &self,
         collection: &Key,
@@ -121,6 +126,7 @@ impl Collections {
             if limit == 0 && bytes > limits.unlimited_bytes {
                 return Err(CollectionError::ResponseTooLarge);
             }
+            // Only the items that come first in the requested order are kept (invariant 2).
             if limit > 0 && (all.items.len() > limit || bytes > limits.page_bytes) {
                 range.sort(&mut all.items);
                 // The limit only shrinks. Otherwise a later key could take a place behind one that was
@@ -136,7 +142,7 @@ impl Collections {
             }
             next.span.from = from;
             if limit > 0 && range.order == RangeOrder::default() {
-                // Keys beyond the limit are only counted.
+                // In the default order, the pages arrive sorted, so keys beyond the limit are only counted.
                 match limit.saturating_sub(all.items.len()) {
                     0 => next.projection = Projection::Count,
                     missing => next.limit = u64::try_from(missing).unwrap_or(u64::MAX),
@@ -164,6 +170,8 @@ impl Collections {
         }
     }
 
+    /// Reads the ranges of the chosen branches at `revision`, and puts their results into `done`. They share
+    /// one set of limits.
     async fn fill_ranges(
         &self,
         collection: &Key,
@@ -210,7 +218,7 @@ fn without_ranges(txn: &Txn) -> Txn {
     }
 }
 
-/// The ranges in the branches that were taken, each with the slot for its result.
+/// The ranges in the branches that were taken, each with the place for its result.
 fn chosen_ranges<'a>(txn: &'a Txn, done: &'a mut TxnResult) -> Vec<(&'a RangeQuery, &'a mut RangeResult)> {
     let ops = if done.succeeded { &txn.success } else { &txn.failure };
     let mut ranges = Vec::new();

@@ -1,7 +1,10 @@
 //! The catalog: this node's copy of the collection `services` and of the registry, from which DNS and
 //! Consul's API answer.
 //!
-//! It reads with the node's own permissions. Protocols authorize their callers.
+//! `services` has the instances that clients write as keys, and the registry has those that are registered
+//! over HTTP. A `Follower` keeps the copy of each up to date.
+//!
+//! The catalog reads with the node's own permissions. Protocols authorize their callers.
 
 use super::service_table::ServiceTable;
 use super::view::View;
@@ -89,10 +92,12 @@ impl Contents for Registry {
 /// A node's copy of the services.
 #[derive(Debug)]
 pub struct Catalog {
+    /// The copy of `services`.
     entries: Follower<ServiceTable>,
     registry: Follower<Registry>,
     started: Once,
-    /// Where the copies are kept up to date. The first request may run on the event loop's thread.
+    /// The runtime on which the copies are kept up to date. It is noted at creation, because `start` may be
+    /// called on the event loop's thread.
     runtime: Option<Handle>,
 }
 
@@ -103,8 +108,7 @@ impl Catalog {
         Catalog { entries, registry, started: Once::new(), runtime: Handle::try_current().ok() }
     }
 
-    /// Starts to keep the copy, until the node stops. In a ring that is not used for discovery, a node never
-    /// does.
+    /// Starts to keep the copy up to date, once. A ring that is not used for discovery never needs it.
     pub fn start(self: &Arc<Catalog>) {
         self.started.call_once(|| {
             let (catalog, runtime) = (Arc::clone(self), self.runtime.clone().unwrap_or_else(Handle::current));
@@ -114,11 +118,13 @@ impl Catalog {
         });
     }
 
-    /// Starts it once the registry has a record. Returns when it has been started, for that reason or
-    /// another.
+    /// Polls the registry, and starts the catalog once that has a record. It also returns if a request has
+    /// started the catalog.
     pub async fn start_when_registry_is_used(self: &Arc<Catalog>) {
         // The last revision at which the registry was empty. A collection that was never written is at 1.
         let mut empty_at = 1;
+        // The wait ends as soon as there is any copy, so each timeout means that there is none yet. A failed
+        // read is repeated at the next poll.
         while timeout(POLL_INTERVAL, self.wait_for(|_| true)).await.is_err() {
             if let Ok(revision) = self.registry.latest_revision().await
                 && revision != empty_at
@@ -132,7 +138,7 @@ impl Catalog {
         }
     }
 
-    /// The copy as it is, without any communication.
+    /// The copy as it is, without any communication. `None` until both collections have been loaded.
     pub fn last_known(&self) -> Option<View> {
         let ((entries, entries_age), (registry, registry_age)) =
             (self.entries.last_known()?, self.registry.last_known()?);
@@ -159,6 +165,7 @@ impl Catalog {
 
     /// The copy if it is no older than `age_max`, and else a linearizable read.
     pub async fn read_stale(self: &Arc<Catalog>, age_max: Duration) -> Result<View, ApiError> {
+        // `biased` tries the copy first, so that no read is sent if the copy is recent enough.
         tokio::select! {
             biased;
             view = self.wait_for(|view| view.age <= age_max) => Ok(view),

@@ -1,6 +1,9 @@
 //! A watch of plain keys: it lists them, follows a cursor (`key_cursor`), applies its filter, and hands out
 //! positions.
 //!
+//! A *cursor* is a position that watchers with the same prefixes share. A *step* polls for the keys that have
+//! changed since, reads them, and leads to the next cursor.
+//!
 //! Invariants:
 //! 1. A position is handed out only after the keys that changed up to it have been read, and it covers all
 //!    events before it.
@@ -76,9 +79,12 @@ pub struct KeyWatcher {
     positions_paid_until: Instant,
     /// Whether the client has had events or the position has moved, since the client last got one.
     is_position_new: bool,
+    /// How often in a row it has paused because its node was busy.
     busy_pauses: u32,
-    /// What the last batch has come from. Its client may take long to read it.
+    /// The step from which the last batch has come. It is kept, because the client may take long to read that
+    /// batch.
     delivered_step: Option<Arc<Step>>,
+    /// The memory of the last batch, if that was a page of the listing.
     delivered_page: Option<Grant>,
     /// For the copies of its position during a poll.
     memory: Grant,
@@ -113,6 +119,8 @@ impl Api {
             }
             WatchStart::Now | WatchStart::WithValues => None,
         };
+        // A new watch needs the current position. A resumed one only *probes* which partitions are
+        // unreachable (invariant 3).
         let request = KeyWatch {
             is_probe: resumed.is_some(),
             ..KeyWatch::new(WatchSource::Latest, Arc::clone(&prefixes))
@@ -121,6 +129,7 @@ impl Api {
         let position = resumed.unwrap_or(current.position);
         let (is_listing, bytes) =
             (matches!(start, WatchStart::WithValues), 3 * size_of_val(&position.indexes[..]));
+        // Only after its own listing does the watch know which keys the client holds.
         let given = if is_listing && filter.is_some() {
             GivenKeys::none(self.account().grant(Class::Events))
         } else {
@@ -161,6 +170,7 @@ impl Api {
         self.poll_watch(watch).await?.map_err(|_| position_lost(cause))
     }
 
+    /// Makes one poll at the core. The inner error says that the watch cannot continue from its position.
     pub(super) async fn poll_watch(
         &self,
         watch: KeyWatch,
@@ -252,6 +262,8 @@ impl KeyWatcher {
             if let Some(error) = busy {
                 return Err(error);
             }
+            // Even without events, it returns if no key has changed at all, or if the client is due a
+            // position.
             let is_idle = outcome.events.states.is_empty();
             let events = self.select(outcome.events).await?;
             let has_news = !events.states.is_empty() || self.cursor.progress.unreachable.len() != unreachable;

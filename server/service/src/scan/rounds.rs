@@ -1,5 +1,8 @@
-//! Reads the first matches of all partitions once: with a sweep, and then those that it has missed one by
-//! one.
+//! Reads one *round* of a scan: the first matches of a collection, or of all partitions. For plain keys, that
+//! takes a sweep, and then one read for each partition that the sweep has missed.
+//!
+//! In the nested results here, the outer error ends the scan. The inner `Failure` concerns only one
+//! partition, which a *partial* scan may leave out and report as missing.
 //!
 //! Invariant: a partition that was not read is an error, unless the scan is partial and names it.
 
@@ -80,7 +83,8 @@ impl Api {
         merge.add(swept.page);
         let (mut deadline, mut reads_max) = (None, READS_MAX);
         if let Some(skipped) = &query.partial {
-            // A partition without a quorum may still have a replica for a stale read.
+            // A partial scan gives up on the partitions that it was told to skip, and on those without a
+            // quorum. A stale read still tries the latter, because they may have a replica.
             let lost =
                 if scan.at == At::Current { self.lost_partitions().await? } else { PartitionSet::default() };
             let given_up = unread.iter().filter(|id| skipped.contains(*id) || lost.contains(*id));
@@ -114,6 +118,7 @@ impl Api {
                     page.missing.insert(id)
                 }
                 Some(Err(failure)) => return Err(listing_failure(&failure, &query.prefix)),
+                // The deadline has passed, which only a partial scan has.
                 None => page.missing.insert(id),
             }
         }
@@ -121,6 +126,7 @@ impl Api {
 
     /// Reads one partition or collection.
     async fn read_single(&self, scan: Scan) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
+        // A read of many keys of a collection waits for a *slot*, which limits how many run at once.
         let slot = match scan.collection() {
             Some(name) if !scan.is_search() && scan.budget.keys_max > NARROW_KEYS_MAX => {
                 let slot = self.collections().enter_for(Work::Page, name, scan.at != At::Current).await;
@@ -131,13 +137,15 @@ impl Api {
         let read = self.request_page(scan.clone()).await?;
         drop(slot);
         match read {
+            // The ring's feature level lacks this kind of scan, so older requests have to serve it.
             Err(Failure::UpgradeNotFinished) => Box::pin(self.read_as_previous_release(&scan)).await,
             Ok(first) if first.value.unsearched.is_some() => Box::pin(self.finish_search(scan, first)).await,
             read => Ok(read),
         }
     }
 
-    /// Has the rest of the span searched, for an order whose index the replica lacks.
+    /// Completes a scan in the order of a field, if the replica lacks the index for it. The replica then
+    /// searches only a part of the span in each request, and says in `unsearched` where the rest begins.
     async fn finish_search(
         &self,
         mut scan: Scan,

@@ -39,6 +39,7 @@ pub(super) struct Entries {
     written: BTreeMap<String, Option<Value>>,
     /// The wanted keys that the user may not write, which are already reported.
     denied: BTreeSet<String>,
+    /// Whether a pass over all entries has ever succeeded. From then on, even a refusal is retried.
     has_registered: bool,
     /// The last failure, which is already reported.
     problem: Option<String>,
@@ -61,8 +62,8 @@ impl Entries {
         }
     }
 
-    /// Follows `wanted` until this is dropped. It returns only if the ring refuses the first registration as
-    /// a whole.
+    /// Keeps the ring's entries equal to `wanted` until the future is dropped. It returns only if the ring
+    /// refuses the first registration as a whole.
     pub(super) async fn follow(&mut self, mut wanted: watch::Receiver<Instances>) -> Error {
         loop {
             let next_attempt = Instant::now() + WRITE_INTERVAL;
@@ -111,8 +112,11 @@ impl Entries {
         loop {
             let instances = wanted.borrow_and_update().clone();
             self.write(&instances, lease).await?;
+            // All entries are on the current lease now, so the superseded one is dropped, which revokes it.
             (self.superseded, self.has_registered, self.problem) = (None, true, None);
             let Some(current) = &self.lease else { return Ok(()) };
+            // This waits for a reason to write again. `damaged` has the keys that someone else has deleted or
+            // altered.
             let damaged = tokio::select! {
                 () = current.lost() => return Ok(()),
                 Ok(()) = wanted.changed() => BTreeSet::new(),
@@ -123,6 +127,8 @@ impl Entries {
         }
     }
 
+    /// Deletes the entries that are no longer wanted, and writes those that are new, changed or uncertain. An
+    /// entry for which the user has no permission is logged once, and does not hold up the others.
     async fn write(&mut self, instances: &Instances, lease: i64) -> Result<(), Error> {
         let gone: Vec<String> =
             self.written.keys().filter(|key| !instances.contains_key(*key)).cloned().collect();
@@ -188,6 +194,7 @@ async fn next_damage(
     }
 }
 
+/// Describes a key for the log: `web/10.0.0.5:80` becomes "web at 10.0.0.5:80".
 fn describe(key: &str) -> String {
     key.replacen(Kind::Report.prefix(), "the failure of ", 1).replacen('/', " at ", 1)
 }

@@ -1,4 +1,8 @@
-//! Saves the last writes of a ring that is being demoted, and pauses its schedule.
+//! Saves the last writes of a ring that is being demoted, so that its standby gets them, and pauses its
+//! backups.
+//!
+//! The nodes coordinate through two records in the ring's own collection: `ScheduleRecord` for full backups,
+//! and `ChainRecord` for the deltas of a *continuous* backup.
 
 use super::UNSAVED_MAX;
 use super::chain_record::{ChainRecord, FAILURES_PER_TURN};
@@ -20,10 +24,13 @@ pub(in crate::backup) fn pausing_writes(records: &RingRecords) -> Vec<RecordWrit
     vec![ScheduleRecord::read(records).paused().to_write(), ChainRecord::read(records).paused().to_write()]
 }
 
-/// Why the backups fail, if a record that was written after `revision` says that they do.
+/// Why the backups fail, if a record that was written after `revision` says that they do. An older failure
+/// does not count, because its cause may be gone.
 fn failure_since(revision: u64, records: &RingRecords, settings: &BackupSettings) -> Option<String> {
     let is_new = |key| records.get(key).is_some_and(|record| record.revision > revision);
     let (schedule, chain) = (ScheduleRecord::read(records), ChainRecord::read(records));
+    // If there is a chain to continue, the next backup is a delta. Its error counts only after several
+    // failures in a row. Otherwise the next backup is a base, and one failure counts.
     if chain.link_to_continue(&schedule, &settings.location).is_some() {
         return (is_new(ChainRecord::KEY) && chain.failures >= FAILURES_PER_TURN).then_some(chain.error);
     }
@@ -40,6 +47,7 @@ impl Api {
     ) -> bool {
         let (view, chain) = (&self.administration.backups, ChainRecord::read(records));
         chain.link_to_continue(&ScheduleRecord::read(records), &settings.location).is_some()
+            // Some node has the turn to take deltas.
             && chain.is_held
             && chain.failures == 0
             && !view.has_problem()
@@ -47,24 +55,26 @@ impl Api {
     }
 
     /// Returns the name of a file in the destination that has every write which was acknowledged before this
-    /// call.
+    /// call. It waits for that without a timeout, but returns an error once the backups fail.
     pub(in crate::backup) async fn save_all_writes(
         &self,
         settings: &BackupSettings,
     ) -> Result<String, Diagnostic> {
+        // Without deltas, this takes a full backup.
         if !settings.is_continuous {
             let answer = self.administration.backups.requests.add(Occasion::Request)?;
             let path = answer.await.map_err(|_| superseded())??.file;
             return Ok(path.rsplit('/').next().unwrap_or_default().to_owned());
         }
-        // This is the request that a stopping node makes too (`stop`). The node that takes the deltas answers
-        // it.
+        // Writing this key, whose value does not matter, asks the node that takes the deltas to save all
+        // earlier writes. A stopping node does the same (`stop`). `own` is the revision of this request.
         let request = RecordWrite { key: Key::new(REQUEST_KEY), bytes: Some(Vec::new()) };
         let own = self.ring_collection.write(&self.collections, vec![request]).await.map_err(diagnostic)?;
         let mut changes = self.ring_collection.subscribe(b"backup/");
         loop {
             let records = changes.next().await.records;
             let chain = ChainRecord::read(&records);
+            // `answered` is the revision of the last request whose earlier writes are saved.
             if let (true, Some(link)) = (chain.answered >= Some(own), chain.saved_link()) {
                 return Ok(link.file());
             } else if let Some(cause) = failure_since(own, &records, settings) {

@@ -1,10 +1,10 @@
 //! Brings a standby to the point at which it is to be promoted: the newest in the destination, or the one
 //! that was named.
 //!
-//! The promoting node looks into the destination itself, so it can tell a silent destination from a long
-//! load. It leaves the loading to the *follower*, the node that has the turn, which it wakes with the record
-//! `Wanted`. If the follower does not reach the point, the promotion may go on with the one that the standby
-//! holds.
+//! The promoting node *looks*, which is to list the destination itself, so it can tell a silent destination
+//! from a long load. It leaves the loading to the *follower*, the node that has the turn to apply the
+//! source's backups, and wakes that node with the record `Wanted`. If the follower does not reach the point,
+//! the promotion may go on with the one that the standby holds.
 //!
 //! Invariant: a point is given up only if it was neither named nor the end of a demoted source.
 
@@ -59,6 +59,7 @@ struct Target {
     tenure: Tenure,
     /// Whether it has the last writes of a demoted source.
     is_end: bool,
+    /// Set if two copies of the source save to the destination, so that the operator has to choose.
     fork: Option<Diagnostic>,
 }
 
@@ -111,7 +112,7 @@ async fn ask<T: Send + 'static>(
     })
 }
 
-/// Makes one small request.
+/// Checks with one small request that the destination answers.
 async fn probe(site: (&Api, &StandbySettings), limit: Duration) -> Result<(), Diagnostic> {
     ask(site, limit, |source: &Source| Lines::read(&*source.storage).map(drop)).await
 }
@@ -140,6 +141,7 @@ impl Api {
         };
         let choice = Choice {
             file: named.clone(),
+            // If another ring has succeeded the source, its backups count at once.
             is_urgent: true,
             ..Choice::of(settings, record.source.map(RingId))
         };
@@ -162,6 +164,7 @@ impl Api {
             return Ok(caught_up);
         }
         let wanted = Wanted { asked_ms: now_ms(), file: named };
+        // This ends with the reason if the destination stops answering while the follower loads.
         let silence = async {
             loop {
                 sleep(SILENCE_MAX).await;
@@ -193,6 +196,7 @@ impl Api {
         is_required: bool,
     ) -> Result<Option<String>, Diagnostic> {
         let (mut renewal, mut stage) = (Instant::now(), None);
+        // When the follower last made progress, and when it last reported no problem.
         let (mut moved_at, mut working_at) = (Instant::now(), Instant::now());
         loop {
             if Instant::now() >= renewal {
@@ -207,10 +211,12 @@ impl Api {
             // The next step reports a lost point, or finishes another node's promotion.
             let (true, Some(point)) = (record.is_following(), record.point) else { return Ok(None) };
             let is_later = point.time_ms / 1000 > target.time_s && point.tenure() == Some(target.tenure);
+            // The follower may also report that it has reached what it listed in answer to this request.
             let will_do = is_later || progress.answered_ms == wanted.asked_ms;
             if point.file == target.file || !is_required && point.fork.is_none() && will_do {
                 return Ok(None);
             }
+            // Progress is a new point, or the reading of a full backup, whose name is in `reading`.
             if stage.replace(point.stage) != Some(point.stage) || !progress.reading.is_empty() {
                 moved_at = Instant::now();
             }

@@ -4,6 +4,10 @@
 //! node looks for one itself, so it needs no quorum to close. The first that finds a successor also has the
 //! partitions fenced (`demotion`), which keeps the ring closed even when the destination cannot be read.
 //!
+//! A member with `--standby-of` starts closed as `Closure::Unconfirmed`, and opens once it has found no
+//! successor. The setting is *new* while the member's data directory has not recorded its value. A *doubt* is
+//! the reported reason why a new setting cannot be confirmed.
+//!
 //! Invariants:
 //! 1. A member that restarts serves no client until it has listed that destination. A destination that cannot
 //!    be read keeps it closed only if the setting is new, because a ring must survive the loss of the other
@@ -33,18 +37,21 @@ use tracing::{debug, warn};
 
 /// How long a silent destination keeps a restarted member closed.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between two looks at the destination, if this ring takes no backups of its own.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// The interval while the node is in doubt, and while it is closed and so needs no look.
+/// The interval while this node is unconfirmed, and while its ring is closed and so needs no look.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a destination shows.
 struct Found {
+    /// The tenures that are marked there.
     lines: Lines,
     /// The ring with the newest full backup, if that was asked for.
     newest: Option<RingId>,
 }
 
+/// Lists a destination on the worker's thread.
 async fn read(worker: &mut Worker, location: &Location, wants_newest: bool) -> Result<Found, Diagnostic> {
     let own = location.clone();
     let list = move |_: &Supervision| {
@@ -64,7 +71,8 @@ fn is_open(record: Option<&StandbyRecord>) -> bool {
     record.is_none_or(|record| record.promotion == Promotion::Done && record.demotion.is_none())
 }
 
-/// Looks for a successor regularly while the ring is open. It never returns.
+/// Looks for a successor regularly while the ring is open. It never returns. `new_setting` is given if
+/// `--standby-of` is new, and is notified once that value may be recorded.
 pub(super) async fn watch(api: &Api, settings: &StandbySettings, new_setting: Option<oneshot::Sender<()>>) {
     let closure = api.info.settings.core.closure;
     let mut guard = Guard { api, closure, new_setting, own_worker: Worker::default() };
@@ -79,9 +87,11 @@ pub(super) async fn watch(api: &Api, settings: &StandbySettings, new_setting: Op
             continue;
         };
         let record = api.ring_collection.copy().and_then(|records| StandbyRecord::stored(&records));
+        // "Open" refers to the ring as a whole, whereas `guard.closure` closes only this node.
         let is_open_now = is_open(record.as_ref()) && !status.availability.awaits_restore;
         if !core::mem::replace(&mut was_open, is_open_now) || !is_open_now {
-            // The partitions decide whether the ring is closed. This only gives the reason.
+            // The ring is closed, or has just reopened. Its partitions enforce that, so this node's closure
+            // only tells clients the reason: it names the successor until the demotion is done or undone.
             let demotion = record.and_then(|record| record.demotion);
             let replaced = demotion
                 .filter(|demotion| !matches!(demotion.step, DemotionStep::Done | DemotionStep::Undoing));
@@ -92,6 +102,7 @@ pub(super) async fn watch(api: &Api, settings: &StandbySettings, new_setting: Op
             let found = if let Ok(found) = timeout(LOOK_TIMEOUT, &mut look).await {
                 found
             } else {
+                // This may open the node. The late answer is still awaited and judged.
                 guard.do_without(&format!("{} does not answer", settings.location)).await;
                 look.await
             };
@@ -100,6 +111,7 @@ pub(super) async fn watch(api: &Api, settings: &StandbySettings, new_setting: Op
                 Err(error) => guard.do_without(&sentence(&error)).await,
             }
         }
+        // A change of the ring's role ends the pause early.
         let is_closed = !is_open_now || guard.closure == Some(Closure::Unconfirmed);
         _ = timeout(if is_closed { RETRY_INTERVAL } else { interval }, changes.next()).await;
     }
@@ -129,12 +141,13 @@ struct Guard<'a> {
     closure: Option<Closure>,
     /// Set while `--standby-of` is new to this member.
     new_setting: Option<oneshot::Sender<()>>,
+    /// The worker for this ring's own destination, as opposed to that of `--standby-of`.
     own_worker: Worker,
 }
 
 impl Guard<'_> {
-    /// Ends the doubt about a successor: closes this node as replaced if there is one, and otherwise opens
-    /// it.
+    /// Closes this node as replaced if there is a successor, and otherwise opens it. Either ends any doubt,
+    /// and confirms a new setting.
     async fn confirm(&mut self, successor: Option<Tenure>) {
         let closure = successor.map(|tenure| Closure::Replaced { by: tenure.ring });
         if core::mem::replace(&mut self.closure, closure) != closure {
@@ -149,7 +162,8 @@ impl Guard<'_> {
         }
     }
 
-    /// Goes on without the destination (invariant 1).
+    /// Handles a destination that cannot be read. With a new setting this node stays closed, and otherwise an
+    /// unconfirmed node opens (invariant 1).
     async fn do_without(&mut self, why: &str) {
         debug!("cannot look for a ring that has replaced this one: {why}");
         if self.new_setting.is_some() {
@@ -160,6 +174,8 @@ impl Guard<'_> {
         }
     }
 
+    /// Decides from a listing of `--standby-of` whether `ring` has a successor, and closes or opens this
+    /// node.
     async fn judge(&mut self, ring: RingId, Found { mut lines, newest }: Found, location: &Location) {
         let api = self.api;
         if let Some(records) = api.ring_collection.copy() {
@@ -174,6 +190,7 @@ impl Guard<'_> {
             lines = lines.merged(&found.lines);
         }
         if lines.successor(ring).is_none() {
+            // `newest` is set only for a new setting, which a backup of an unrelated ring keeps in doubt.
             let Some(other) = newest.filter(|other| !lines.related(ring).contains(other)) else {
                 return self.confirm(None).await;
             };
@@ -183,6 +200,8 @@ impl Guard<'_> {
                  run 'kvnode demote'; to serve this ring's data, remove --standby-of"
             )));
         }
+        // There seems to be a successor, which invariant 2 requires to check against the current records. If
+        // that read fails, the next look tries again. If the ring is closed already, nothing is left to do.
         let Ok((record, read)) = StandbyRecord::sync(api).await else { return };
         if !is_open(record.as_ref()) {
             return;
