@@ -1,4 +1,7 @@
-//! Takes a caller's request to a node, and to another if that one fails.
+//! Takes a request that a caller has sent to the agent's Consul API to a node, and to another if that one
+//! fails.
+//!
+//! `Gateways` chooses the node. A *blocking query* is a read that waits for a change, for at most its `wait`.
 //!
 //! Invariants:
 //! 1. A write is sent again only if it never reached a node, or if the node answered that nothing was
@@ -34,7 +37,7 @@ const WAIT_MAX: Duration = Duration::from_mins(10);
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     pub(crate) gateways: Arc<Gateways>,
-    /// No attempt begins later than this after the first.
+    /// How long a request is tried again. The time for which a blocking query waits at a node does not count.
     pub(crate) patience: Duration,
 }
 
@@ -49,6 +52,8 @@ enum Failure {
 }
 
 impl Forwarder {
+    /// Sends a request until a node gives an answer other than one of the `NODE_ERRORS`. When it gives up, it
+    /// returns the last node's refusal as a response, or an error if there was no response.
     pub(crate) async fn forward(
         &self,
         mut request: Request<Bytes>,
@@ -58,6 +63,7 @@ impl Forwarder {
         // Renewing a session changes no data.
         let is_repeatable = request.method().is_safe() || uri.path().starts_with("/v1/session/renew/");
         if !is_repeatable {
+            // If the response does not fit into memory, the outcome is then reported as unknown.
             account.note_write();
         }
         let mut gateway = self.wait_for_node(self.gateways.choose().await).await.map_err(no_node)?;
@@ -108,9 +114,12 @@ impl Forwarder {
         is_repeatable: bool,
         account: &Account,
     ) -> Result<Response<Bytes>, Failure> {
+        // Completes when the attempt is no longer worth waiting for, because its node has ceased to be the
+        // choice.
         let abandoned = async {
             self.gateways.replaced(gateway).await;
-            // While no other node answers, this one may only be slow.
+            // A write cannot be sent again, so it gets more time. So does a read while no other node answers,
+            // because this one may only be slow.
             if !is_repeatable || self.gateways.choose().await.is_err() {
                 sleep(WRITE_GRACE).await;
             }
@@ -143,11 +152,13 @@ async fn exchange(
         }
         bytes.extend_from_slice(&data);
     }
+    // The node answers in HTTP/2, but the caller may not speak that.
     head.version = http::Version::HTTP_11;
     Ok(Response::from_parts(head, grant.attach_to(bytes.into())))
 }
 
-/// A request on behalf of the caller with this header, which is empty for an anonymous one.
+/// A request on behalf of the caller with this header, which is empty for an anonymous caller. `None` if the
+/// text is not valid in a header.
 pub(crate) fn with_authorization(mut request: Request<Bytes>, authorization: &str) -> Option<Request<Bytes>> {
     if !authorization.is_empty() {
         request.headers_mut().insert(AUTHORIZATION, authorization.parse().ok()?);

@@ -1,12 +1,12 @@
 //! The retry policy of sequential and hedged calls: what follows a failed attempt, after what pause, and
-//! which error is reported.
+//! which error is reported. A *hedged* call is also sent to the next node when one is slow.
 //!
 //! Invariants:
 //! 1. A read is never reported as possibly applied.
 //! 2. Any other call is reported as not applied only if no attempt can have been applied. The exception is a
 //!    final refusal of an idempotent call, such as a missing key, which replaces all earlier failures.
-//! 3. A node's answer that there is no quorum, or that it is not ready, outranks a later attempt that the
-//!    deadline cut short, within those rules.
+//! 3. A node's answer that there is no quorum, or that it is not ready, is reported instead of a later
+//!    attempt that the deadline cut short, unless that would break invariant 2.
 
 use crate::authorization::Authorization;
 use crate::error::{Error, FailedAttempt, Outcome};
@@ -97,7 +97,8 @@ impl<'a> Attempts<'a> {
             Next::GiveUp
         };
         if next == Next::GiveUp && is_not_done {
-            // This is the ring's answer to the call, such as a conflict or a missing key.
+            // This is the ring's answer to the call, such as a conflict or a missing key. It replaces the
+            // earlier failures (invariant 2).
             self.failures = Failures::new(self.failures.effect);
         }
         self.failures.record(failed.error);
@@ -131,6 +132,8 @@ pub(crate) fn jittered(pause: Duration) -> Duration {
 struct Failures {
     effect: Effect,
     reported: Option<Error>,
+    /// Whether any attempt was refused for lack of a quorum. This and `not_ready` are added to the text of an
+    /// unknown outcome.
     lacked_quorum: bool,
     /// Which node last answered that it is not ready, and why.
     not_ready: Option<String>,

@@ -219,7 +219,8 @@ impl Error {
         }))
     }
 
-    /// The error of a write that was refused, if a proxy may have sent it before.
+    /// Turns the refusal of a write into an unknown outcome. It is for a write that a proxy may have sent
+    /// more than once, so that the refusal covers only one sending.
     pub(crate) fn of_one_sending(self) -> Error {
         Error::Unknown(Box::new(Detail {
             code: errors::OUTCOME_UNKNOWN.code.into(),
@@ -315,6 +316,8 @@ pub(crate) fn failed(status: &Status, endpoint: &str, is_read: bool) -> FailedAt
         // These refusals may end with time, or be limited to one node.
         let may_pass = matches!(status.code(), Code::Unavailable)
             || detail.is_any_of(&[errors::NODE_BUSY, errors::TOO_MANY_CONNECTIONS, errors::KEY_LOCKED]);
+        // A refusal is retried only if it may pass. An unknown outcome is retried only if a repetition is
+        // safe.
         return FailedAttempt {
             is_safe_to_retry: (is_not_done && may_pass) || (is_read && !is_not_done),
             is_connection: false,
@@ -403,6 +406,7 @@ fn classify_detail(detail: Box<Detail>, conflict: Option<v1::Conflict>) -> Error
         let value = conflict.and_then(|c| c.value).and_then(|v| value_from_wire(Some(v)).ok());
         Error::Conflict { detail, version, value }
     } else if code == Code::FailedPrecondition && !detail.is_any_of(&[errors::SNAPSHOT_LOST]) {
+        // A lost snapshot has the same gRPC status, but is `Rejected` below.
         Error::WrongType(detail)
     } else if code == Code::Unavailable
         || detail.is_any_of(&[errors::NODE_BUSY, errors::MEMORY_FULL, errors::QUOTA_EXCEEDED])

@@ -1,7 +1,7 @@
 //! Client-side routing: chooses a call's first node, from one node's recent view of the ring.
 //!
-//! Routes are only hints. A stale one costs an extra hop, since any node of the ring can serve any key, and
-//! others refuse the call.
+//! Routes are only hints. A stale one costs an extra hop, since any node of the ring can serve any key. A
+//! node of another ring refuses the call.
 
 use crate::pool::Node;
 use proto::v1;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// A member is as near as the nearest node if its calls take at most half as long again, plus this. That
-/// spans the zones of a region.
+/// A member is *near* if its calls take at most 1.5 times as long as those of the nearest node, plus this
+/// margin. The margin covers the distance between the zones of a region.
 const NEAR_MARGIN: Duration = Duration::from_millis(2);
 /// So many consecutive reads go to the same node. Alternating after each would split every message into
 /// smaller ones.
@@ -42,6 +42,7 @@ impl<'a> Target<'a> {
 /// The reachable members, and the leader of each partition.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
+    /// `None` without a usable view.
     partitions: Option<Partitions>,
     /// `None` if the leader is unknown, or unreachable from this client.
     leaders: Vec<Option<Arc<Node>>>,
@@ -108,6 +109,7 @@ impl Routes {
         self.leaders.get(usize::try_from(partition.0).ok()?)?.as_ref().filter(|node| node.is_healthy())
     }
 
+    /// A random near member. `None` if no distance is known yet, or if only `source` is near.
     fn any_near(&self) -> Option<&Arc<Node>> {
         let distance = |node: &Arc<Node>| node.link().distance().filter(|_| node.is_healthy());
         let nearest = self.members.iter().chain(&self.source).filter_map(distance).min()?;

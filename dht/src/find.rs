@@ -192,6 +192,7 @@ impl Finds {
         while *work_left > 0
             && let Some(&id) = self.building.last()
         {
+            // `change_indexes` returns whether the replica still has an index to build.
             if !replicas.change_indexes(id, |indexes, records| indexes.build(records, work_left)) {
                 self.building.pop();
             }

@@ -1,4 +1,5 @@
-//! What a node starts from: its settings, and the state that lasts when it starts over in the same process.
+//! What a node starts from: its settings, and the state that lasts when the process *starts over*, which
+//! means that it replaces its node with a new one, for example to join another ring.
 
 use crate::members_file::{MembersFile, MembersPlace};
 use auth::AccessControl;
@@ -18,7 +19,7 @@ pub struct Setup {
     pub(crate) cookie: Option<Cookie>,
     pub(crate) peers: PeerOptions,
     pub(crate) log: LogTail,
-    /// Only the program sets this, so the nodes that a test embeds share no file.
+    /// Where the members file is kept. Only `serve` sets this, so the nodes that a test embeds share no file.
     pub(crate) members_place: Option<MembersPlace>,
     /// The file in that place, once the node has its address.
     pub(crate) members_file: Option<Arc<MembersFile>>,
@@ -31,6 +32,7 @@ impl Setup {
     pub fn new(settings: Settings) -> Result<Setup, Diagnostic> {
         let access = Arc::new(AccessControl::new(&settings)?);
         let cookie = |erlang: &ErlangSettings| {
+            // This only checks that `--erlang-user` exists.
             access.caller_named(erlang.user.as_deref())?;
             erlang.cookie()
         };

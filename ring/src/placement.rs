@@ -2,16 +2,17 @@
 //! ring, and a simpler rule that knows only positions. The simpler rule applies while no profile is known,
 //! and in a ring with at most R nodes, where it only orders the members and so chooses the preferred leaders.
 //!
-//! By that rule, replica i of a partition belongs on the first live node clockwise from the partition's
-//! position in slot i that holds no other replica of the partition. A node's load is therefore the arc from
-//! its predecessor to itself, and a partition's replicas are all on different nodes. This *target placement*
-//! is a hint that each node computes from the members it knows. A partition's log is the authority on its
-//! actual members.
+//! The circle of positions is divided into R equal sections, one for each slot, and a partition has one
+//! position in each. By the simpler rule, replica i of a partition belongs on the first live node clockwise
+//! from the partition's position in slot i that holds no other replica of the partition. A node's load is
+//! therefore the arc from its predecessor to itself, and a partition's replicas are all on different nodes.
+//! This *target placement* is a hint that each node computes from the members it knows. A partition's log is
+//! the authority on its actual members.
 //!
 //! Invariants:
 //! 1. A partition is placed on min(R, N) distinct nodes.
-//! 2. While no arc is longer than a slot, a joining node takes replicas only from its successor, and a
-//!    leaving node hands them only to its successor.
+//! 2. While no arc is longer than a slot's section, a joining node takes replicas only from its successor,
+//!    and a leaving node hands them only to its successor.
 //!
 //! Source: Stoica et al. 2001, Chord, section 4 (successors); Ghodsi 2006, symmetric replication.
 
@@ -118,8 +119,10 @@ pub fn compute_placement(partitions: &Partitions, partition: PartitionId, nodes:
 fn partitions_placed_on(partitions: &Partitions, node: NodeId, nodes: &HashRing) -> Vec<PartitionId> {
     let space = partitions.space();
     let Some(end) = nodes.position(node) else { return Vec::new() };
+    // `step` is the length of a slot's section, or `None` if that is the whole circle.
     let is_even =
         nodes.len() > 1 && space.step().is_none_or(|step| arcs(space, nodes).iter().all(|arc| arc.1 <= step));
+    // The node's predecessor. That of the first node is the last one.
     let last = nodes.nodes[..nodes.count_before(end, node)].last().or(nodes.nodes.last());
     let before = last.map_or(end, |(position, _)| *position);
     let length = space.distance(before, end);

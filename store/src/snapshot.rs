@@ -229,6 +229,7 @@ impl Records {
         if collection.item_count() <= IMMEDIATE_KEYS_MAX {
             return None;
         }
+        // `false` leaves out the collection's leases.
         out.parts.announce(collection.metadata(name, false))
     }
 
@@ -242,6 +243,7 @@ impl Records {
         let mut changes = Vec::new();
         let has_all_events =
             self.history.send_events(&mut out.events, &mut budget.bytes_left, |queue, run, placed| {
+                // `run` is a series of one queue's events, and `placed` has the places of their transactions.
                 let run = Box::new(run);
                 let item =
                     if placed.is_empty() { Item::Events(run) } else { Item::PlacedEvents(run, placed) };
@@ -310,6 +312,8 @@ impl Records {
             // difference small.
             whole.truncate_results(SMALL_RESULT_BYTES);
         }
+        // If what has changed since the last round fits the allowance, it is the last part. Otherwise a new
+        // round begins.
         match out.parts.begin_round(whole, last_bytes_max) {
             Some(last) => Form::Part(last),
             None => Form::Part(out.parts.next_part(bytes_max)),

@@ -1,4 +1,5 @@
-//! The content of a backup that is read several times.
+//! The content of a backup, from a file or from a chain in a destination. A command reads it in several
+//! *passes*, such as one to check it and one to restore it.
 //!
 //! Invariant: each pass decrypts and merges the files again, so no decrypted byte reaches a disk, and a
 //! container needs no writable directory.
@@ -31,13 +32,16 @@ pub(crate) struct BackupSource {
     pub(crate) path: PathBuf,
 }
 
+/// `is_selected` says that the command has chosen the backup, and the user has not named its file. If there
+/// is a secret, such a backup must be encrypted.
 fn decryption_for(target: &ClientOptions, is_selected: bool) -> Result<Decryption, Diagnostic> {
+    // The first keys belong to secrets that are not retired.
     let trusted = target.secrets.as_ref().map_or(0, |secrets| secrets.current().secrets().count());
     Decryption::new(&target.backup_keys(), trusted, is_selected)
 }
 
 impl BackupSource {
-    /// A pipe can be read only once.
+    /// A file that the user has named. If it is a pipe, only one pass is possible.
     pub(crate) fn of_file(
         file: File,
         path: PathBuf,
@@ -47,6 +51,7 @@ impl BackupSource {
     }
 
     pub(crate) fn of_destination(found: Found, target: &ClientOptions) -> Result<BackupSource, Diagnostic> {
+        // `history` is empty if the user has named a file in the destination.
         let decryption = decryption_for(target, !found.history.is_empty())?;
         let files = StoredChain::new(found, decryption)?;
         let (path, chain) = (files.name(files.deltas()).into(), files.chain());
@@ -56,6 +61,7 @@ impl BackupSource {
     /// Whether it is an unencrypted file or pipe that the user named.
     pub(crate) fn is_plain_file(&self) -> bool {
         let (Medium::File(file, _), mut start) = (&self.medium, [0; START_BYTES]) else { return false };
+        // `read_at` fails for a pipe, which therefore always counts as unencrypted.
         file.read_at(&mut start, 0).is_err() || !encryption::is_encrypted(&start)
     }
 
@@ -72,7 +78,7 @@ impl BackupSource {
         match &self.medium {
             Medium::File(file, decryption) => {
                 let mut file = file.try_clone()?;
-                // Only a pipe fails.
+                // Only a pipe cannot be rewound, and its one pass begins at its start anyway.
                 _ = file.rewind();
                 decryption.open(Box::new(file), &self.path.to_string_lossy(), TRUST_FILE)
             }

@@ -1,4 +1,5 @@
-//! `run-under`: the step between fork and exec that asks the kernel to kill the command when its guard dies.
+//! `run-under`: the step between fork and exec that asks the kernel to kill the command when its parent dies.
+//! The command is the one that `lock` or `register` runs, and its parent is `kvnode guard`, which watches it.
 //!
 //! It is a subcommand because `Command::pre_exec` is `unsafe`.
 

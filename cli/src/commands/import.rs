@@ -215,6 +215,7 @@ async fn missing_indexes_note(client: &Client, mut saved: Vec<v1::Index>) -> Opt
 }
 
 impl Import {
+    /// Checks the file, asks before it overwrites on a terminal, and then writes the records.
     pub(super) async fn run(mut self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
         let (mut input, mut checked) = self.open_checked(target)?;
         if let Some(coverage) = checked.coverage.take() {
@@ -330,6 +331,7 @@ impl Import {
         Ok((Box::new(input), checked))
     }
 
+    /// The first pass, which reads every record and contacts no ring.
     fn check(&self, input: impl Read) -> Result<Checked, Diagnostic> {
         let refused = |report: Diagnostic| Diagnostic {
             message: format!("{}; nothing was written", report.message),
@@ -359,6 +361,7 @@ impl Import {
             flags.collect(&record);
             duplicates.add(line, &record).map_err(no_space)?;
         }
+        // `is_open` means that the file has the start of an export, but not its end.
         if matches!(&reader, Records::Text(text, _) if text.bounds().is_open()) && !self.partial {
             return Err(refused(self.incomplete()));
         }
@@ -381,6 +384,8 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                     Records::Text(reader, expired) => (reader.warnings(), Vec::new(), *expired, None),
                     Records::Backup(reader) => {
                         let coverage = reader.finish_coverage(&self.name()).map_err(refused)?;
+                        // This warns that the backup has no selected key. With `--delete`, `coverage` has
+                        // that warning.
                         let absence = if self.delete { None } else { reader.absence() };
                         let warnings = absence.into_iter().chain(reader.warnings()).collect();
                         (warnings, reader.indexes(self.collection.as_deref()), reader.expired, coverage)
@@ -498,6 +503,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
         let (mut reader, mut batcher) = (self.records(is_backup, &mut input)?, Batcher::new());
         while let Some((line, record)) = self.read(&mut reader)? {
             let record = Record { flags: record.flags.filter(|_| self.keeps_flags()), ..record };
+            // A record that only holds the flags of another key is not written itself. That key gets them.
             let Some(record) = flags.apply(record) else { continue };
             for batch in batcher.push(line, record) {
                 running.start(batch).await?;

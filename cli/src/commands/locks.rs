@@ -1,4 +1,7 @@
 //! `locks`: who holds each lock, and who waits for it.
+//!
+//! The holder and each waiter have a key under the lock's name, and the oldest of those keys holds the lock.
+//! The command lists keys, and `formats::locks` sorts them into queues.
 
 use crate::client_error::diagnose;
 use crate::keys::scope_text;
@@ -38,12 +41,15 @@ pub(crate) struct Locks {
 struct Place {
     key: String,
     lease: i64,
+    /// The fencing token, which is the revision that created the key.
     token: u64,
+    /// The start of the key's value, in which a client describes itself. It is empty if there is none.
     owner: String,
 }
 
 impl Place {
     fn of(item: Item) -> Place {
+        // A key without a lease is no place, so its value is not kept. Empty bytes name no owner.
         let value =
             item.value.as_ref().filter(|v| item.lease != 0 && v.as_binary().is_none_or(|b| !b.is_empty()));
         let owner = value.map(|value| value_line(Some(value)).chars().take(OWNER_CHARS_MAX).collect());
@@ -88,6 +94,7 @@ impl Locks {
                 page.into_iter().filter_map(|l| if let Listed::Item(item) = l { Some(item) } else { None });
             places.extend(items.map(Place::of));
         }
+        // If more keys follow, a lock whose queue may continue in them is left out.
         let locks = queues(&self.prefix, &places, pages.is_more, |place| KeyFacts {
             key: place.key.as_bytes(),
             lease: place.lease,

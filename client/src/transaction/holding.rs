@@ -1,4 +1,5 @@
-//! The loop that runs a transaction until it commits.
+//! The loop that runs a transaction until it commits. Each run calls the user's closure, and then commits
+//! what that has read and written.
 //!
 //! Invariants:
 //! 1. The closure runs again only if its last commit was certainly not applied.
@@ -53,6 +54,8 @@ impl Holding {
         self.commit_operations(operations, false).await
     }
 
+    /// *Stages* the operations, which leaves as many as possible to the commit's call. With `prepares`, those
+    /// on plain keys run in a call before it, so that their results survive a lost response to the commit.
     pub(super) async fn commit_operations(
         &self,
         operations: &[Operation],
@@ -76,7 +79,8 @@ impl Holding {
         Ok(self.run_until_committed(expected, |tx| async move { tx.run(gets).await }).await?.0)
     }
 
-    /// Returns the closure's result, and those of the operations that it has staged.
+    /// Returns the closure's result, and those of the operations that it has staged. `expected` has the keys
+    /// that a run is expected to read, which each run passes on to the next.
     async fn run_until_committed<T, F, A>(
         &self,
         mut expected: Expected,
@@ -99,10 +103,12 @@ impl Holding {
             match run.finish(result).await {
                 Ok(done) => return Ok(done),
                 Err(Failure::Transaction(error)) => return Err(error),
+                // Only this run has failed. `back_off` waits, or returns the error if no run may follow.
                 Err(Failure::Run(error)) => retries.back_off(error).await?,
             }
             if !was_queued {
-                // The next run's turn is sized by the time of this one.
+                // The next run's turn is sized by the time of this one. But a run that only reads, both plain
+                // keys and a collection, may have waited behind the writes that its own turn delays.
                 if !run.is_mixed_reader() {
                     retries.record_run(began);
                 }

@@ -167,6 +167,7 @@ pub fn health_summary(s: &v1::StatusResponse) -> String {
 
 /// Notes on what is no problem of the ring, one sentence each.
 pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
+    // A lost member is only a note once the ring has recovered from its loss. Until then it is a finding.
     let is_replaced = s.members_lost > 0 && s.fully_replicated && s.findings.is_empty();
     let who = || count_text(s.members_lost, "member");
     let outcome = match s.members_alive < s.replication_factor {
@@ -214,11 +215,13 @@ pub fn standby_summary(standby: &v1::Standby) -> String {
     let state = match standby.lag_ms {
         _ if standby.is_promoting => "being promoted".to_owned(),
         Some(lag_ms) => format!("at most {} behind {}", age_text(lag_ms.div_ceil(1000)), standby.source_ring),
+        // The standby has not reached a restore point.
         None => "without a whole point".to_owned(),
     };
     format!("standby of {}, {state}; it serves no client until 'kvnode promote'", standby.destination)
 }
 
+/// Names the largest parts of the data, which a status has only when memory is nearly full.
 fn largest_note(s: &v1::StatusResponse) -> Option<String> {
     let part = |part: &v1::Usage| {
         let name = match (part.collection.as_str(), part.folder.as_str()) {
@@ -234,6 +237,7 @@ fn largest_note(s: &v1::StatusResponse) -> Option<String> {
     })
 }
 
+/// With continuous backups, how much is not saved yet. Otherwise the age of the last backup, if there is one.
 fn backup_note(s: &v1::StatusResponse) -> Option<String> {
     let last = s.last_backup_age_seconds.map(age_text);
     let Some(unsaved_s) = s.unsaved_seconds.filter(|_| s.backup_continuous) else {
@@ -261,6 +265,8 @@ fn layout_notes(s: &v1::StatusResponse) -> [Option<String>; 2] {
             count_text(s.replication_factor, "replica")
         )
     });
+    // The placement is mentioned only after an upgrade has finished, and only if some holders can be without
+    // a given partition.
     let is_upgraded = s.durability.as_ref().is_some_and(|d| d.feature_level >= d.feature_level_max);
     let scattered = (s.placement() == v1::Placement::Scattered
         && is_upgraded

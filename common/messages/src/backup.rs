@@ -29,14 +29,14 @@ pub enum BackupOp {
         pin: (PinId, Index),
         /// The end of the previous page.
         after: Option<BackupPosition>,
-        /// Those of the transactions with locks here that had committed.
+        /// The transactions that have key locks in this pin, and had committed at the cut.
         committed: Vec<TxId>,
     },
-    /// Extends the life of all pins of this backup at the receiver.
+    /// Extends the life of the receiver's pins of the backup with this ID (`PinId::backup`).
     KeepAlive(u64),
-    /// Drops all pins of this backup at the receiver.
+    /// Drops the receiver's pins of the backup with this ID.
     Release(u64),
-    /// At the leader: reads where the partition stands, linearizably.
+    /// At the leader: reads linearizably how far the partition's log is, and when its data last changed.
     Progress,
     /// At the node that has the pins: reads a page of a delta.
     Changes(ChangesRequest),
@@ -56,7 +56,7 @@ impl BackupOp {
 pub enum BackupOpResult {
     /// To `Pin`, with the node that has the pin.
     Pinned(NodeRef, PinSummary),
-    /// To `Confirm`.
+    /// To `Confirm`, with the index at which the log ended.
     Confirmed(Index),
     /// To `Inspect`.
     Inspected {
@@ -77,7 +77,8 @@ pub enum BackupOpResult {
     Progress {
         /// Where the partition stands.
         progress: PartitionProgress,
-        /// As in [`crate::chain::ChainPins`].
+        /// Identifies the latest repair of any replica that the node knows of, as in
+        /// [`crate::chain::ChainPins`].
         repair: Option<u64>,
     },
     /// To `Changes`.

@@ -4,6 +4,10 @@
 //! budget is used up. If one part has `ant` and `fox` and ends there, and another has `bee` and `hen`, the
 //! page is `ant`, `bee`, `fox`: the first part's partitions may have further keys before `hen`.
 //!
+//! Folders occur in two ways. In a listing, the first key of a folder is an entry of `found` that stands for
+//! the whole folder. In a scan for usage, `folders` has each folder's sums, and `loose` those of the other
+//! keys.
+//!
 //! Invariant: the merged page covers, up to its end, every match that one of its parts covers.
 
 use crate::find::Found;
@@ -70,6 +74,7 @@ impl PageMerge {
         self.add_folders(part.folders);
         self.page.found.reserve(part.found.len());
         for found in part.found {
+            // `unread` is the range that the page still covers, so this skips the keys beyond its end.
             if self.scan.unread().contains(&found.item.key) {
                 self.bytes = self.bytes.saturating_add(self.scan.entry_bytes(&found));
                 self.page.found.push(found);
@@ -104,6 +109,7 @@ impl PageMerge {
         }
     }
 
+    /// Makes the page end at this bound, unless it ends earlier already.
     fn end_at(&mut self, end: Key) {
         self.scan.end_at(&end);
         let ends = self.page.next.take().into_iter().chain([end]);
@@ -118,7 +124,8 @@ impl PageMerge {
         found.truncate(found.partition_point(|found| scan.unread().contains(&found.item.key)));
         found.dedup_by(|later, earlier| {
             // Two successive leaders may both have read a partition. The later part counts, unless the
-            // earlier one stands for a folder.
+            // earlier one stands for a folder. An unresolved key cannot stand for one, because it may turn
+            // out not to match.
             let folder = if earlier.is_unresolved { None } else { scan.folder_of(&earlier.item.key) };
             if let Some(folder) = folder {
                 return later.item.key.as_bytes().starts_with(folder);

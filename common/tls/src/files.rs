@@ -45,14 +45,15 @@ impl Files {
     /// Reads and validates the files.
     pub fn load(&self) -> Result<Credentials, Error> {
         if self.ca.is_none() {
+            // Without a certificate, it is an `https://` address that has asked for TLS.
             let given = if self.certificate.is_some() { "a certificate" } else { "https://" };
             return Err(Error::Incomplete { given, missing: "a trusted CA certificate" });
         }
         self.load_from(&self.contents()?)
     }
 
-    /// Like [`Files::load`], with the certificates of a secret or a credential. If there are any, no file is
-    /// needed.
+    /// Like [`Files::load`], and adds the certificates that come from a ring's secret or from a client's
+    /// credential. If those include a CA, no file is needed.
     pub fn load_with(&self, secret: &SecretCertificates) -> Result<Credentials, Error> {
         if secret.authorities.is_empty() {
             return self.load();
@@ -70,7 +71,8 @@ impl Files {
         Credentials::new(authorities.unwrap_or_default(), own)
     }
 
-    /// Parses the certificate and its key, without checking the certificate's dates.
+    /// Parses the certificate and its key, without checking the certificate's dates. `None` if neither is
+    /// configured.
     pub fn identity_from(&self, contents: &Contents) -> Result<Option<Identity>, Error> {
         let (certificate, key) = match (&self.certificate, &self.key) {
             (None, None) => return Ok(None),
@@ -82,7 +84,8 @@ impl Files {
         let first = chain.first().ok_or(Error::Missing { path: certificate.clone(), what: "certificate" })?;
         let parsed = Certificate::read(first)?;
         if !parsed.is_version_3 {
-            // rustls would blame the key.
+            // `defect` reports the old X.509 version. The error from rustls below would blame the key
+            // instead.
             parsed.defect(&format!("the certificate in {}", certificate.display())).map_or(Ok(()), Err)?;
         }
         let key_pem = pem_text(&contents.key);
@@ -108,6 +111,7 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     let pem = pem_text(pem);
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let all = all.map_err(|e| Error::Unreadable { path: path.to_owned(), cause: e.to_string() })?;
+    // The parser silently skips a certificate whose first line is damaged. This count goes by the last lines.
     if all.len() < certificate_count(&pem) {
         let cause = "a certificate does not start with the line -----BEGIN CERTIFICATE-----".to_owned();
         return Err(Error::Unreadable { path: path.to_owned(), cause });

@@ -74,6 +74,7 @@ impl Cut {
     /// One copy of `op` for the leader of each partition that this backup covers.
     fn for_each_leader(&self, ctx: &Context, op: BackupOp) -> Operations {
         match &self.collection {
+            // `None` sends the operation to the leader, and not to a given node.
             Some(name) => vec![(ctx.partition(name), GatewayOp::Backup(None, Box::new(op)))],
             None => {
                 let mut operations = on_all_leaders(ctx, &op);
@@ -107,6 +108,7 @@ impl Cut {
                 }
                 Ok(BackupOpResult::Restoring) => error = Some(BackupError::Restoring),
                 other => {
+                    // Any other answer means that the pin is gone, so that the backup has to start again.
                     let cause = other.err().unwrap_or(BackupError::Lost);
                     let fatal = self.leave_out(partition, cause);
                     error = error.or(fatal);

@@ -61,7 +61,8 @@ impl Partition {
         {
             None
         } else if let Some(keys) = collection.keys_if_not_growing(edit) {
-            // Two undecided writes must not both count on freeing the bytes of one key.
+            // The write adds no more than it frees as long as `keys` stay as they are. It waits if an
+            // undecided write may change them, because both could count on freeing the same bytes.
             self.undecided_txns(name).any(|txn| txn.may_change_any(&keys)).then_some(Rejection::Busy)
         } else if free_bytes == 0 {
             Some(Rejection::QuotaExceeded)

@@ -49,6 +49,7 @@ fn witnesses(group: &Group, all: &[Group]) -> usize {
 /// than any other group, or it has all `members` of the partition, so that no replica can contradict it.
 pub(super) fn is_first_proven(groups: &[Group], members: usize, quorum: usize) -> bool {
     let Some((first, others)) = groups.split_first() else { return false };
+    // Without another group, a replica that has not reported could still be one witness against the first.
     let witnesses_against = others.iter().map(|group| witnesses(group, groups)).max().unwrap_or(1);
     first.len() == members || (first.len() >= quorum && witnesses(first, groups) > witnesses_against)
 }

@@ -16,7 +16,8 @@ use ring::NodeId;
 impl<C: Payload> Replica<C> {
     /// The highest index that may have been decided with this replica's vote.
     pub fn votes_end(&self) -> Index {
-        // Once the promised leader's first entry is decided, the leftovers of earlier ballots never will be.
+        // `led_by == promised` means that the promised leader's first entry is decided. The entries after
+        // `accepted_up_to` are then leftovers of earlier ballots, which never will be.
         if self.led_by == self.promised { self.accepted_up_to } else { self.log.last() }
     }
 
@@ -24,7 +25,8 @@ impl<C: Payload> Replica<C> {
     /// is a node's [`Replica::votes_end`]. `None` if they are no quorum, or this replica has yet to catch up
     /// with them.
     pub fn decided_bound(&self, process: &ProcessState, reports: &[(NodeId, Index)]) -> Option<Index> {
-        // The entry after the bound must belong to the membership whose quorum is counted.
+        // The entry after the bound must belong to the membership whose quorum is counted. So the bound is at
+        // least `members.index`, the entry that created that membership.
         let bounds = reports.iter().map(|(_, end)| (*end).max(self.members.index));
         let has_quorum = |bound: &Index| {
             self.has_quorum(process, |id| reports.iter().any(|(node, end)| *node == id && end <= bound))

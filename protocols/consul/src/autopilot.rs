@@ -22,6 +22,7 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 /// The index of the defaults. Every write has a later revision.
 const FIRST_INDEX: u64 = 1;
 
+/// The value of `CleanupDeadServers`, which is true unless a record turns it off.
 pub(crate) fn removes_dead_hosts(records: &RingRecords) -> bool {
     let stored = records.get(KEY).and_then(|record| serde_json::from_slice::<Json>(record.bytes()).ok());
     stored.is_none_or(|json| json["removes_dead_hosts"] != false)
@@ -57,6 +58,8 @@ pub(crate) async fn put(
     if params.kv.cas.is_some_and(|cas| cas != index(&records)) {
         return response::json(&false, params);
     }
+    // Only a request with `cas` requires the record to be unchanged. If it has changed, nothing is written,
+    // and the answer is `false`.
     let unchanged = params.kv.cas.map(|_| Key::new(KEY));
     let writes = vec![RecordWrite { key: Key::new(KEY), bytes: Some(bytes) }];
     let written =
@@ -64,10 +67,12 @@ pub(crate) async fn put(
     response::json(&written.is_some(), params)
 }
 
-/// The record to store for a request's body. As in Consul, a missing member is zero.
+/// The record to store for a request's body. As in Consul, a missing member of the JSON object is zero or
+/// false.
 pub(crate) fn decode(body: &[u8]) -> Result<Vec<u8>, Diagnostic> {
     let mut json = body::parse(body)?;
     if let Some(members) = json.as_object_mut() {
+        // `other_than` ignores members that are zero, but does not know that this duration is.
         members.retain(|_, value| *value != "0s");
     }
     let members = Members::of(&json, "the body")?;

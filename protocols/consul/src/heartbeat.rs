@@ -1,6 +1,11 @@
 //! The heartbeat of `kvnode agent` ([`formats::discovery::host`]). It keeps the agent's host alive and brings
 //! the results of its checks. The reply has the host's checks and records, if they have changed.
 //!
+//! A *probe* is the definition of a check that is run periodically, and a *marker* is a record that only
+//! exists until its lease ends. The *history* names a period in which the registry has lost no write, so that
+//! the agent can tell a deregistered record from a lost one. An `Id` with an empty second part is the host
+//! itself.
+//!
 //! Invariants:
 //! 1. A heartbeat reads only the records of its host. If nothing has changed, it costs the ring one renewal
 //!    of a lease.
@@ -43,6 +48,8 @@ const BODY_BYTES_MAX: usize = 512 << 10;
 const WITHHELD: &str =
     "it may have credentials that are not for the agent's user: register it again through the agent";
 
+/// Handles one heartbeat: removes a host that leaves, renews the lease of one without news, and otherwise
+/// writes the host and its results and replies with what has changed.
 pub(crate) async fn answer(
     api: &Api,
     caller: &Caller,
@@ -76,6 +83,7 @@ pub(crate) async fn answer(
     {
         return response::json(&unchanged, params);
     }
+    // The agent wants to be sure of the history, in which a forced recovery shows only after a write.
     if sender.heartbeat.confirms_history {
         raise_revision(api, &agent.name).await?;
     }
@@ -91,6 +99,7 @@ pub(crate) async fn answer(
     )
     .await?;
     if sender.has_writes(&registry) {
+        // A failure is only logged (invariant 2).
         let result = sender.plan_writes(&registry).commit(api.collections()).await;
         debug!(node = agent.name, ?result, "wrote the results of an agent's checks");
         registry = api.catalog().sync_registry().await?;
@@ -170,6 +179,8 @@ impl Sender<'_> {
         self.caller.is_user().then(|| self.caller.name())
     }
 
+    /// Invariant 3: the check was registered through this very process, or its record says that it is local
+    /// and for this user. The user does not matter if the record or the sender has none.
     fn is_local(&self, probe: &ProbeRecord) -> bool {
         self.agent.process.is_some() && probe.agent_process == self.agent.process
             || probe.is_local
@@ -190,12 +201,16 @@ impl Sender<'_> {
         !self.heartbeat.results.is_empty() || self.unconfirmed(registry).next().is_some()
     }
 
+    /// Whether a check of the host itself is critical, such as maintenance mode. `HOST_CHECK` only reflects
+    /// the heartbeats, and does not count.
     fn is_out_of_service(&self, registry: &Registry) -> bool {
         let checks = registry.checks_of(&Id::new(&self.agent.name, ""));
         checks.iter().any(|check| check.id != HOST_CHECK && check.status() == Status::Critical)
     }
 
-    /// Whether a check may have credentials that are not for this sender.
+    /// Whether a check's definition is kept from this sender. Its query, headers, body or command may have
+    /// credentials, which only go to a sender for which it is local, or which may read the whole registry
+    /// anyway.
     fn is_withheld(&self, probe: &ProbeRecord) -> bool {
         let ProbeDefinition { url, headers, body, command, .. } = &probe.definition;
         (url.contains('?') || !headers.is_empty() || !body.is_empty() || !command.is_empty())

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::body::Body;
 
+/// Answers at a node. `agent` is the name of the caller's host, which Consul calls a node too.
 pub(crate) async fn answer(
     api: &Api,
     caller: &Caller,
@@ -30,6 +31,7 @@ pub(crate) async fn answer(
 ) -> Result<Response<Body>, Error> {
     authorize_any_read(caller)?;
     let registry = api.catalog().sync_registry().await?;
+    // The other routes may render all instances of the host, so a large one waits for its turn at the CPU.
     if !matches!(route, LocalRoute::Service(_) | LocalRoute::HealthById(_)) {
         await_turn(api, registry.services.of_node(agent).map(|(_, service)| service.memory_bytes).sum())
             .await?;
@@ -46,6 +48,7 @@ pub(crate) async fn render(
     route: &LocalRoute,
     params: &Params,
 ) -> Result<Response<Body>, Error> {
+    // An empty ID names the host itself.
     let mut node_checks = registry.checks_of(&Id::new(agent, ""));
     node_checks.retain(|check| !check.stored.record.is_host_health());
     let local = Local { registry, caller, agent, datacenter, node_checks };
@@ -145,6 +148,7 @@ impl Local<'_> {
 
     /// The checks of the node and of these instances.
     fn checks<'a>(&'a self, instances: &[&'a Instance]) -> Vec<PlacedCheck<'a>> {
+        // The host's checks belong to no service (`None`), and need the permission to read all services.
         let of_node = self.node_checks.iter().filter(|_| may_read(self.caller, None));
         let of_instances = instances.iter().copied().flat_map(json::instance_checks);
         of_node.map(|check| (self.agent, check, None)).chain(of_instances).collect()

@@ -93,7 +93,8 @@ pub(super) async fn execute(api: &Api, form: &ScalarisForm) -> JsonResponse {
     }
 }
 
-/// Formats a result as the Erlang term that Scalaris would print.
+/// Formats a result as the Erlang term that Scalaris would print. Scalaris reports a deletion for each of the
+/// key's `replicas`.
 pub(super) fn erlang_term(form: &ScalarisForm, (code, answer): &JsonResponse, replicas: u64) -> String {
     if *code == 200 {
         return match form {
@@ -113,7 +114,7 @@ pub(super) fn erlang_term(form: &ScalarisForm, (code, answer): &JsonResponse, re
         };
     }
     match (form, *code) {
-        // The key was already deleted, or never existed.
+        // A refusal has the key's stored state in `present`. Without a value, there was no key to delete.
         (ScalarisForm::Delete { .. }, _)
             if answer["present"]["value"] == Json::Null && answer.get("present").is_some() =>
         {

@@ -28,6 +28,7 @@ pub(super) fn truncated_json(value: &Value, bytes_max: usize) -> Json {
             ("string", (s[..s.floor_char_boundary(bytes_max)].to_owned(), s.len() <= bytes_max))
         }
         View::Bytes(b) => {
+            // Base64 makes four characters of three bytes.
             let shown = b.len().min(bytes_max / 4 * 3);
             ("bytes", (STANDARD.encode(&b[..shown]), shown == b.len()))
         }
@@ -46,6 +47,7 @@ pub(super) fn truncated_json(value: &Value, bytes_max: usize) -> Json {
 fn json_start(value: &Value, bytes_max: usize) -> (String, bool) {
     let mut start = BoundedText { bytes: Vec::new(), bytes_max };
     let is_whole = typed::write(value.into(), &mut start).is_ok();
+    // The limit may have cut a character in two, which is dropped.
     (start.bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned(), is_whole)
 }
 
@@ -66,6 +68,7 @@ impl io::Write for BoundedText {
     }
 }
 
+/// Decodes a value that a page has sent as its type name and a string.
 pub(super) fn value_of(account: &Account, json: &Json) -> Result<Value, JsonResponse> {
     let field = |name: &str| json.get(name).and_then(Json::as_str);
     let (Some(kind), Some(text)) = (field("type"), field("text")) else {
@@ -91,6 +94,8 @@ pub(super) fn value_of(account: &Account, json: &Json) -> Result<Value, JsonResp
         },
         "null" => Data::Null,
         "json" => {
+            // The parsed tree can be far larger than the text, so its memory is taken first. No array has a
+            // limit on its length.
             let (tree_bytes, _) = json_scan::measure(text.as_bytes(), |_| false);
             account.hold(Class::Requests, tree_bytes).map_err(|report| error_json(&report))?;
             return typed::parse(text).map_err(|e| bad_request(format!("JSON: {e}")));

@@ -58,10 +58,12 @@ impl EtcdEndpoint {
             Ok(caller) => caller,
             Err(status) => return responder.send_status(status),
         };
+        // The fast path is taken only once the IDs of the node and its ring are known.
         let Some(identity) = self.node.identity.get().copied() else {
             return responder.send_status(to_status(CollectionError::UnexpectedReply));
         };
         let key_space = self.node.key_space(&caller, request.extensions());
+        // A smaller message is not counted against the budget.
         if message.len() > Class::Requests.free_bytes() {
             responder.account().charge_to_collection(&key_space.collection);
             if let Err(report) = responder.account().hold(Class::Requests, message.len()) {
@@ -104,6 +106,8 @@ impl EtcdCall<'_> {
         }
     }
 
+    /// Serves a `Put`, a `DeleteRange` or a `Txn`. `prepare` turns it into an edit, and into the function
+    /// that builds its response.
     fn change<R: Message + Default, T: Message + 'static>(
         mut self,
         message: Bytes,
@@ -119,6 +123,8 @@ impl EtcdCall<'_> {
         let read_only =
             read_only_txn(&edit).map(|txn| (txn.clone(), Arc::clone(self.endpoint), self.caller.clone()));
         if read_only.is_none() {
+            // If the response to a write does not fit into memory, the client must get etcd's status for an
+            // unknown outcome.
             self.responder.translate_refusal = status_of_write;
         }
         match self.caller.authorize_edit(&collection, &edit) {
@@ -153,6 +159,7 @@ impl EtcdCall<'_> {
         });
     }
 
+    /// Serves a `Range`. Its first page is read here, and any further ones on another runtime.
     fn range(self, message: Bytes) {
         let decoded = RangeRequest::decode(message).map_err(|e| codec::malformed(&e));
         let (range, staleness) = match decoded.and_then(|r| Ok((request::range(&r)?, request::staleness(&r))))
@@ -168,6 +175,7 @@ impl EtcdCall<'_> {
             self.responder.account().charge_to_collection(&collection);
             self.responder.account().try_enter(Work::Page, staleness.is_some())
         } else {
+            // A cheap read gets a slot that holds nothing.
             Some(Slot::default())
         };
         let page_request = query_request(collection, query, staleness);

@@ -1,4 +1,7 @@
 //! Status, alarms, hashes and snapshots: `etcdserverpb.Maintenance`.
+//!
+//! A key space is *bound* if it is a tenant's, and not the default one. Its status then describes its
+//! collection, and not the node. A response that reads no keys has the revision 0 in its header.
 
 use super::dump::Dump;
 use super::errors::{NO_LEADER, NOT_SERVING, not_implemented, over_budget, to_status};
@@ -65,7 +68,8 @@ impl Etcd {
         }
     }
 
-    /// The key space's size, quota and leader. There is none without a leader.
+    /// The key space's size, quota and leader. `None` if the query fails, or if the node finds that there is
+    /// no leader, which `leadership.missing()` waits for.
     pub(super) async fn summary(&self) -> Option<CollectionSummary> {
         // Health checks need no login, so this is read on the node's own behalf.
         let collections = Collections::new(self.node.clone());
@@ -111,6 +115,7 @@ impl Etcd {
                 return Ok((revision.map_err(to_status)?, self.leader(None).await?));
             }
         }
+        // 1 is the revision of an empty etcd.
         Ok((self.revision_without_leader().await.unwrap_or(1), 0))
     }
 
@@ -230,11 +235,13 @@ impl Maintenance for Etcd {
         }))
     }
 
+    /// It does nothing, and succeeds.
     async fn defragment(&self, _: Request<DefragmentRequest>) -> RpcResult<DefragmentResponse> {
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, _: Request<HashRequest>) -> RpcResult<HashResponse> {
+        // Revision 0 stands for the current one.
         let (revision, hash) = self.hash_keys(0).await?;
         Ok(Response::new(HashResponse { header: self.header(revision).await?, hash }))
     }

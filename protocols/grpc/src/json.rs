@@ -45,6 +45,7 @@ const OPTIONS: Options = Options {
     uuid_fields: &["kvnode.v1.ExecuteRequest.commit_id", "kvnode.v1.CommitRequest.commit_id"],
     extended_messages: &[("kvnode.v1.OperationError", response::members_of_call_errors)],
 };
+/// A stream has one message on each line, with nothing before it.
 const STREAM_FORMAT: StreamFormat = StreamFormat {
     envelope: ["", "\n"],
     error_line: |transcoder, status| response::describe(transcoder, status).1,
@@ -129,8 +130,8 @@ impl JsonMethod {
         message_bytes_max: usize,
     ) -> Response<Body> {
         let (mut head, mut body) = request.into_parts();
-        // Only POST is safe: a link on another site passes the CSRF check, and the router does not
-        // authenticate OPTIONS.
+        // Any other method would be unsafe: a GET from a link on another site passes the CSRF check, and the
+        // router does not authenticate OPTIONS.
         if head.method != Method::POST {
             let (cause, fix) =
                 ("every call is a POST with a JSON body", "use POST, as curl does with -d '{}'");
@@ -144,9 +145,11 @@ impl JsonMethod {
             let text = body.read_to_end(TEXT_FACTOR * message_bytes_max).await;
             let (text, account) =
                 (text.map_err(|error| ApiError::from(Diagnostic::from(error)))?, body.account().clone());
+            // If memory is being freed for this request, `with_room` waits and encodes again.
             let message = account.with_room(|| self.encode(&account, &text)).await?;
             drop(text);
             head.uri = self.grpc_uri.clone();
+            // The transcoded message is never compressed.
             head.headers.remove("grpc-encoding");
             let Ok(response) = service(Request::from_parts(head, Body::new(Full::new(message)))).await;
             let output = self.descriptor.output();
@@ -185,7 +188,8 @@ impl JsonMethod {
         Ok(message.freeze())
     }
 
-    /// The error for a body that does not fit into memory. For a repeated commit, it is an unknown outcome.
+    /// The error for a body that does not fit into memory. For a repeated commit, it is an unknown outcome,
+    /// because an earlier sending may have been applied.
     fn refusal(&self, body: &[u8], report: Diagnostic) -> ApiError {
         #[derive(serde::Deserialize)]
         struct RetryFlag {

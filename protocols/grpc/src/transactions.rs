@@ -44,11 +44,14 @@ impl GrpcApi {
     ) -> Result<(TxRequest, Vec<Finisher>), ApiError> {
         check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
         let mut log = decode_log(account, &r.log, r.repeated_commit)?;
+        // Conditions at the start of a commit's operations move into its log, as reads.
         let has_checks = r.commit && self.take_checks(&mut r.operations, &mut log)?;
+        // A retry keeps its place in the queues of reservations, which is its start time.
         if r.place != 0 {
             log.trailer.started_us.get_or_insert(r.place);
         }
         let is_empty = log.entries.is_empty() && r.operations.is_empty();
+        // An empty transaction changes nothing, so its commit ID is not recorded.
         let op = if is_empty { None } else { commit_id(&r.commit_id)? };
         let (mut steps, mut finishes) = (Vec::new(), Vec::new());
         for op in r.operations {
@@ -96,6 +99,7 @@ pub(crate) fn value_bytes(done: &TxResponse) -> usize {
         + done.edit_result().map_or(0, EditResult::wire_bytes)
 }
 
+/// Converts the core's response. A conflict is an error, but a failed operation is a response.
 pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<ExecuteResponse, ApiError> {
     let (committed, failed_key) = match &done.outcome {
         TxOutcome::Conflict(keys) => return Err(transaction_conflict(keys)),
@@ -120,6 +124,8 @@ pub(crate) fn response(done: TxResponse, finishes: Vec<Finisher>) -> Result<Exec
 }
 
 impl GrpcApi {
+    /// Runs one call: in a collection, on plain keys with a listing or `forgets_writes`, or else in the core
+    /// alone. A commit that the channel has repeated is refused if no ID keeps it from being applied twice.
     async fn run_execute(&self, r: Request<ExecuteRequest>) -> RpcResult<ExecuteResponse> {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
             return Err(refusal_of_unread(r.get_ref().repeated_commit, over_limit.diagnostic()).into());

@@ -1,4 +1,5 @@
-//! Pending `GetNeighbours` queries. Each is retried a few times before the peer is considered dead.
+//! The pending `GetNeighbours` queries, by which a node asks a peer for that peer's neighbours in Chord's
+//! ring. Each is retried a few times before the peer is considered dead.
 
 use super::peer::Peer;
 use crate::ident::NodeId;
@@ -56,6 +57,7 @@ impl NeighbourQueries {
         self.open.retain(|a| a.peer.node.id != node);
     }
 
+    /// Handles one query that has timed out. The caller repeats this until it returns `None`.
     pub(super) fn expired(&mut self, now: Time) -> Option<QueryTimeout> {
         let nth = self.open.iter().position(|a| a.deadline <= now)?;
         let query = self.open.get_mut(nth)?;

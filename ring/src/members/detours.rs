@@ -3,6 +3,10 @@
 //! A *detour* begins when a member is heard of through a relay. The member is then pinged directly. Its ack
 //! ends the detour, and without one the detour comes into use.
 //!
+//! To *probe* a member is to let the failure detector ping it repeatedly, also through other members, until
+//! it answers or is suspected. A member that was declared dead *refutes* that by gossiping a higher
+//! incarnation.
+//!
 //! Invariants:
 //! 1. Each end of a link decides by its own pings, so two nodes cannot keep each other on a detour.
 //! 2. A slow or far relay is replaced as soon as a better one answers.
@@ -18,7 +22,7 @@ use core::time::Duration;
 
 /// The most members that are reached through a relay.
 const DETOURS_MAX: usize = 64;
-/// A detour comes into use after this many direct pings without an ack.
+/// A detour comes into use once this many direct pings have had no ack, and the next one is sent.
 const PINGS_BEFORE_USE: u32 = 3;
 /// A death and its refutation take up to this many times `dead_after` to cross several members by gossip.
 const REFUTATION_TIMEOUTS: u32 = 12;
@@ -73,6 +77,8 @@ impl Members {
         self.table.others.entry(member).and_modify(|m| m.last_relay = Some(relay));
     }
 
+    /// Whether `id` is live, and better than `other`. A slow relay is worse than a far one. If the gossip
+    /// about either is missing, neither is better.
     fn is_better_relay(&self, id: NodeId, other: NodeId) -> bool {
         let cost = |id: NodeId| self.get(id)?.info.fitness().map(|f| (f.standing.is_slow, f.standing.is_far));
         self.is_live(id) && cost(id).zip(cost(other)).is_some_and(|(own, other)| own < other)
@@ -95,6 +101,7 @@ impl Members {
 
     /// Whether gossip, which is never relayed, can be expected to reach a member.
     pub(super) fn answers_directly(&self, m: &Member) -> bool {
+        // A second ping means that the first has had the time for an ack.
         let is_silent = m.is_suspected || m.probe_state.as_ref().is_some_and(|probe| probe.pings >= 2);
         m.is_in_ring() && !is_silent && !self.detours.contains_key(&m.info.node.id)
     }
@@ -137,10 +144,13 @@ impl Members {
     pub fn out_of_reach(&self, now: Time) -> impl Iterator<Item = &Member> {
         self.iter().filter(move |m| {
             let contact = m.probe_state.as_ref().map(|p| p.contact(&self.config, now));
-            // `timeout_doublings` counts the deaths that only gossip has refuted.
+            // `timeout_doublings` counts the deaths that only gossip has refuted. Such a member goes round a
+            // cycle of silence, death and refutation, and each of these three conditions covers one part of
+            // the cycle.
             let is_refuted = m.timeout_doublings > 0 && contact >= Some(Contact::Silent);
-            // Probing starts over with each further death and refutation.
+            // Probing starts over after each further refutation, so the member does not look silent at first.
             let is_refuted_again = m.timeout_doublings > 1 && now.since(m.since) < self.config.suspect_after;
+            // It was declared dead again, and its refutation may still be on the way.
             let awaits_refutation = m.timeout_doublings > 0
                 && m.info.state == MemberState::Dead
                 && now.since(m.since) < self.config.dead_after * REFUTATION_TIMEOUTS;

@@ -95,9 +95,11 @@ pub struct AccessControl {
 /// Who may log in. Requests take only the lock of `users`, which is never held for long.
 #[derive(Debug)]
 struct Logins {
+    /// Where the local users are read from.
     files: Mutex<LocalSources>,
     /// What `users` is built from. The ring's part is `None` until the node has a copy.
     sources: Mutex<(LocalUsers, Option<RingCopy>)>,
+    /// The local users and the ring's, merged for lookups.
     users: RwLock<Arc<Users>>,
     report: RwLock<v1::LocalLogins>,
 }
@@ -200,14 +202,18 @@ impl AccessControl {
         };
         let users = logins.users.read();
         // Until the ring's users are loaded, an unknown credential may be valid, so the client should retry.
+        // `ring_count` is `None` until then.
         let unknown =
             |cause: &str| Err(if users.ring_count.is_some() { unauthenticated(cause) } else { not_loaded() });
         let presented = parse_credentials(headers).map_err(unauthenticated)?;
+        // `with_whole_name` repairs a user name that contains a colon. `token_in` takes the token out of a
+        // credential that has further parts.
         match presented.map(|credentials| {
             credentials.with_whole_name(|token| users.by_token(UserCredential::token_in(token)).is_some())
         }) {
             Some(credentials) => match users.by_token(UserCredential::token_in(&credentials.token)) {
                 Some(user) if credentials.name.as_ref().is_none_or(|n| *n == user.name || n.is_empty()) => {
+                    // The nodes' token grants more if it comes with a node certificate.
                     let user = users.with_certificate(user, extensions.get());
                     Ok(Caller::user(user, Some(UserCredential::token_in(&credentials.token))))
                 }
@@ -341,6 +347,7 @@ impl AccessControl {
     fn reload(&self) {
         let Some(logins) = &self.logins else { return };
         if logins.users.read().next_expiry_s.is_some_and(|at| at <= now_s()) {
+            // A rebuild leaves out the tokens that have expired.
             self.rebuild(|_, _| {});
         }
         let mut files = logins.files.lock();

@@ -86,6 +86,7 @@ impl ErlangSettings {
             (None, None) => CookieSource::Given(Cookie(DEFAULT_COOKIE.to_owned())),
         };
         let user = given("erlang-user").map(str::to_owned);
+        // `--erlang-user` must be set exactly if one of these settings makes the node require a login.
         if user.is_some()
             != ["users", "root-token", "root-token-file", "secret", "secret-file"]
                 .into_iter()
@@ -110,6 +111,7 @@ impl ErlangSettings {
             user,
             cookie,
         };
+        // Refuse the default cookie already now. A cookie file is read only when the node starts.
         if let CookieSource::Given(_) = settings.cookie {
             settings.cookie()?;
         }
@@ -146,6 +148,7 @@ fn node_name(text: &str) -> Result<String, String> {
     let consists_of = |part: &str, others: &str| {
         !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
     };
+    // A name without a host is checked with a valid stand-in.
     let (alive, host) = text.split_once('@').unwrap_or((text, "host"));
     if consists_of(alive, "_-")
         && consists_of(host, "_-.:")

@@ -43,7 +43,8 @@ pub fn parse(bytes: &[u8], path: &str) -> Result<(FileValues, Option<String>), D
             values.insert(name, (text, Origin::File { path: path.to_owned(), line: *line }));
         }
     };
-    // Scalaris listens on all addresses by default. A peer address must be one that others can reach.
+    // Scalaris listens on all addresses by default. A peer address must be one that others can reach, so that
+    // default becomes `auto`.
     let (ip, port) = (ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port.unwrap_or(PEER_PORT));
     let listen =
         if ip.is_unspecified() { format!("auto:{port}") } else { SocketAddr::new(ip, port).to_string() };

@@ -1,4 +1,7 @@
-//! The backups in a destination.
+//! The backups in a destination, as the names of its files show them.
+//!
+//! A *scheduled* backup is one that the ring has saved, and has a sequence number. A *manual* one comes from
+//! `kvnode backup`. A *mark* is an empty file whose name records a fact, such as the start of a fork.
 
 use crate::line::Lines;
 use crate::name::{BackupName, ForkMark, LossMark, ManualName, PREFIX, marker, ring_prefix};
@@ -17,6 +20,7 @@ pub struct Listing {
     fork_marks: Vec<(RingId, ForkMark)>,
 }
 
+/// A name has only whole seconds, so this is the latest time that it can stand for.
 fn end_of_second_ms(time_s: u64) -> u64 {
     time_s.saturating_add(1).saturating_mul(1000)
 }

@@ -1,5 +1,10 @@
 //! Deletes what a ring no longer needs in its destination.
 //!
+//! `retention::plan` says which full backups are *surplus*, and from which sequence number on all chains are
+//! kept, which is its *window*. Beside the backups there are empty files: receipts, `NAME.partial` for a
+//! backup that was begun, and *loss marks*, which say by how much the ring's data shrank during a chain.
+//! `losses` are the chains that keep their deltas for that reason.
+//!
 //! Invariants:
 //! 1. A published backup is deleted only after a newer one was verified, and only if it can be decrypted and
 //!    holds this ring.
@@ -36,6 +41,7 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
     let all: Vec<_> = listing.published().filter(|(name, _)| *name <= newest).collect();
     let mut marks = listing.loss_marks();
     let oldest_delta = deltas::first(storage, newest.ring, 0..u64::MAX)?;
+    // A failed step does not stop the later ones. The errors are combined at the end.
     let thinned = oldest_delta.map_or(Ok(()), |oldest| chains::thin_out(transfer, oldest, &all, &mut marks));
     let retention::Plan { surplus, losses, window_start } = retention::plan(&all, &marks);
     let kept = || {
@@ -45,8 +51,8 @@ pub(crate) fn thin_out(transfer: Transfer<'_>, newest: BackupName, is_base: bool
     // `NAME.partial`, would not list it otherwise.
     let confirmed =
         try_each(kept().filter(|name| !listing.contains(&receipt(name))), |name| storage.confirm(&name));
-    // The bases within the retention's window are skipped. Nearly all have deltas and must stay (invariant
-    // 2), and finding that out would take a listing for each of thousands.
+    // If the ring saves chains, the bases within the retention's window are skipped. Nearly all have deltas
+    // and must stay (invariant 2), and finding that out would take a listing for each of thousands.
     let spared_from =
         oldest_delta.filter(|_| is_base).map_or(u64::MAX, |oldest| oldest.sequence.max(window_start));
     let deleted = try_each(surplus.iter().filter(|name| name.sequence < spared_from), |name| {

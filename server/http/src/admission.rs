@@ -1,11 +1,13 @@
 //! Limits the number of client connections.
 //!
-//! A connection over the limit stays open briefly: its calls are rejected with an explanation, while probes
-//! and pages are still served. Beyond a few such connections, new ones are closed immediately.
+//! A connection over the limit stays open briefly: its calls are rejected with an explanation, while health
+//! probes and the dashboard's pages are still served. Beyond a few such connections, new ones are closed
+//! immediately.
 //!
 //! A served connection has a *slot*. When all slots are taken, the connection that has gone longest without a
 //! call is evicted for a new one. Connections that have not sent anything yet are limited separately, by
-//! `idle_connections`.
+//! `idle_connections`. *Idle* refers to those in `ConnectionLimits` and `IDLE_CONNECTIONS_MAX`, and elsewhere
+//! to a served connection without a call.
 
 use crate::protocol::OverConnectionLimit;
 use core::time::Duration;
@@ -44,6 +46,8 @@ impl ConnectionLimits {
         ConnectionLimits::of(connections_max, files.unwrap_or(usize::MAX))
     }
 
+    /// Divides a limit of `files` open files. For example, 1024 leave 768 after the reserve: 64 for refused
+    /// connections, 96 for idle ones, and up to 608 for served ones.
     fn of(connections_max: usize, files: usize) -> ConnectionLimits {
         let left = files - (files / 2).min(FILES_RESERVED_MAX);
         let refused = (left / 8).clamp(1, REFUSALS_MAX);
@@ -95,6 +99,7 @@ impl ServedConnections {
             return false;
         }
         self.scanned_at = Some(now);
+        // A connection that has ended counts as used, because evicting it would free no slot.
         for one in self.all.iter_mut().filter(|o| o.connection.upgrade().is_none_or(|c| c.was_used())) {
             one.idle_since = now;
         }
@@ -140,6 +145,7 @@ impl ConnectionAdmission {
         let all = &mut self.served.lock().all;
         if all.len() == all.capacity() {
             all.retain(|o| o.connection.strong_count() > 0);
+            // Leave room for as many again, so that these scans stay rare.
             all.reserve(all.len());
         }
         let (connection, closing) = (Arc::downgrade(connection), closing.clone());

@@ -1,4 +1,8 @@
-//! A client socket whose first bytes were read to detect the protocol.
+//! A client socket whose first bytes were read to detect the protocol. It replays those bytes to the server
+//! of that protocol.
+//!
+//! It also ends a connection whose client has *stalled*: the client does not read its watches while the node
+//! needs their memory.
 
 use super::frames::{self, PREFACE};
 use bytes::{Buf, Bytes, BytesMut};
@@ -28,8 +32,10 @@ pub(super) enum HttpVersion {
 /// A socket that replays the bytes already read before it reads more.
 #[derive(Debug)]
 pub struct ClientStream {
+    /// The bytes that were read ahead, and have yet to be replayed.
     first: Bytes,
     socket: Socket,
+    /// What the connection's calls hold of the node's memory. `None` until `with_accounts`.
     accounts: Option<Arc<Connection>>,
     /// Runs while the connection has a watch, and the socket takes nothing.
     stall: Option<Stall>,
@@ -73,6 +79,8 @@ impl ClientStream {
     ) -> Poll<io::Result<T>> {
         match &self.accounts {
             Some(accounts) if written.is_pending() && accounts.open_watches() > 0 => {
+                // This is ready only when the stall has to end the connection. Until then the write stays
+                // pending.
                 let ended = self.stall.get_or_insert_with(Stall::begin).poll_socket(accounts, context);
                 ended.map(|()| {
                     Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its watch"))

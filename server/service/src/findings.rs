@@ -31,6 +31,7 @@ pub(crate) fn all(
     out.extend(info.disk.iter().flat_map(|disk| durability::disk_findings(disk)));
     out.extend(memory::findings(s, members, info));
     out.extend(
+        // A lockout is a release or a security setting that keeps this node from all others.
         info.lockout(s).map(|text| FindingKind::LockedOut.with(text)).or_else(|| tls_mismatch(members, info)),
     );
     out.extend(info.setting_findings.iter().cloned().map(|text| FindingKind::UnsafeSetting.with(text)));
@@ -59,6 +60,8 @@ fn tls_mismatch(members: &[MemberView], info: &ServerInfo) -> Option<Finding> {
 /// The findings that follow from the core's status.
 fn findings(s: &NodeStatus) -> Vec<Finding> {
     let mut out = Vec::new();
+    // A partition without a quorum is either *without voters*, if too many of its members are known to be
+    // down, or *unclaimed*, if they are not but elect no leader.
     if s.phase == Phase::Member && s.partitions_without_voters() > 0 {
         out.push(FindingKind::NoQuorum.with(format!(
             "{} of {} partitions have no quorum: their keys cannot be read or written; bring their members back, or see \
@@ -90,7 +93,8 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
         let all = s.members_lost + s.members_alive - s.members_suspected;
         out.push(FindingKind::MemberLost.with(format!("{} of {all} members {verb} not respond: 'kvnode members' shows which; check their processes and the network", s.members_lost)));
     }
-    // New nodes cannot replace the members of a partition that has no quorum.
+    // If the partitions without a quorum account for all under-replicated ones, the advice below would be
+    // wrong, because new nodes cannot replace their members.
     let is_all_lost = s.partitions_without_quorum >= s.availability.partitions_under_replicated.max(1);
     if s.phase == Phase::Member && !s.is_fully_replicated && !is_all_lost {
         let fix = match s.members_lost + s.durability.absent.len() {
@@ -116,6 +120,7 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
             n.addr
         )),
     }));
+    // If this node has yielded to the other ring, the finding `Closed` has reported that ring already.
     if let Some(ring) = s.foreign_ring
         && s.availability.closure != Some(Closure::Yielded { to: ring })
     {

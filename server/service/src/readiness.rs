@@ -1,5 +1,6 @@
 //! Decides whether the node is ready, from its phase, its replicas, and its *probe*: a periodic linearizable
-//! read of one key. A node is *filled* once it has received its replicas.
+//! read of one key. A node is *filled* once it has received its replicas. It *drains* when it moves its
+//! clients to other nodes before it leaves, and is unready from then on.
 //!
 //! Invariants:
 //! 1. Ready implies that the last probe succeeded and is at most a few probe intervals old.
@@ -7,8 +8,8 @@
 //!    fault that all nodes share does not matter, and neither do its own disk and memory, because it can
 //!    serve through other members.
 //! 3. The exception is a node that has just started, so that a rolling restart can wait on readiness: it must
-//!    first have received its replicas, or caught up in them. [`NodeStatus::is_excused_from_filling`] says
-//!    which it does not wait for.
+//!    first have received its replicas, or caught up in them. [`NodeStatus::is_excused_from_filling`] lifts
+//!    that rule if a lasting fault keeps the replicas away.
 //! 4. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 
@@ -170,6 +171,7 @@ impl Readiness {
             let reason = format!("the event loop did not respond within {STATUS_TIMEOUT:?}");
             return vec![Check { name: "loop", is_ok: false, reason }];
         };
+        // The drain begins before the core's phase changes.
         let phase =
             if s.phase == Phase::Member && self.info.drain.has_started() { Phase::Leaving } else { s.phase };
         let joined = match (phase, s.ring) {
@@ -214,12 +216,13 @@ impl Readiness {
         ];
         checks.extend(self.storage_check(s));
         checks.extend(self.users_check(s));
+        // `lockout` is set if the node is alone because of its release or its security settings.
         checks.extend(self.info.lockout(s).map(|reason| Check { name: "peers", is_ok: false, reason }));
         checks
     }
 
-    /// The condition that only a node which requires a login has. It also holds without a quorum, when other
-    /// nodes may be unable to load the users too.
+    /// A node that requires a login must have loaded the ring's users. It is excused while a partition has no
+    /// quorum or the ring awaits a restore, because other nodes may then be unable to load them too.
     fn users_check(&self, status: &NodeStatus) -> Option<Check> {
         let is_loaded = self.info.access.has_ring_users();
         let reason = format!("the node has {}loaded the ring's users", if is_loaded { "" } else { "not " });
@@ -229,6 +232,7 @@ impl Readiness {
 
     /// The condition that only a process with a data directory has.
     fn storage_check(&self, status: &NodeStatus) -> Option<Check> {
+        // The data directory is damaged or outdated, and `repair` says why the node has not replaced it yet.
         if let Some(repair) = &self.info.repair {
             return Some(Check { name: "loaded", is_ok: false, reason: repair.borrow().clone() });
         }
@@ -279,6 +283,7 @@ impl Readiness {
     /// Reads the probe key. All nodes read the same one, so its partition could make them all unready at
     /// once. If that read fails or is slow, a read in another partition counts too.
     async fn read_any(&self, status: &NodeStatus) -> Result<(), String> {
+        // How long the probe key is read alone. During an outage, the other reads begin at once.
         let patience =
             if status.partitions_without_quorum > 0 { Duration::ZERO } else { self.info.probe_interval / 2 };
         let mut usual = pin!(self.read(Key::new(PROBE_KEY)));
@@ -315,6 +320,7 @@ impl Readiness {
             }
             let drain = &self.info.drain;
             if drain.has_started() && status.as_ref().is_some_and(|s| s.phase == Phase::Member) {
+                // If the core has given up leaving, this ends the drain.
                 drain.end_if_staying(&self.handle).await;
             }
             let is_draining = drain.has_started();

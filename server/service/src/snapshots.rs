@@ -1,4 +1,4 @@
-//! Opens and releases snapshots, and reads named keys and the names of the collections in them.
+//! Opens and releases clients' snapshots, and reads named keys and the names of the collections in them.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
@@ -115,7 +115,8 @@ impl Api {
             let (message, fix) = ("the request has too many keys", "read them in several calls");
             return Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into());
         }
-        // A single key takes no slot, because a scan that resolves it holds one already.
+        // `begin_listing` waits for one of the slots that limit how many reads of all partitions run at once.
+        // A single key takes none, because a scan that fetches an unresolved key holds one already.
         let _slot = if keys.len() > 1 { Some(self.begin_listing("", false).await?) } else { None };
         self.snapshot_page(id, ScanSpace::Named(keys), KeyRange::all()).await
     }
@@ -128,8 +129,10 @@ impl Api {
         mut from: Key,
     ) -> Result<ScanPage, ApiError> {
         let _slot = self.begin_listing("", false).await?;
+        // The node lists all names with its own permissions, and they are filtered for the caller below.
         let (caller, node) = (self.handle.caller(), self.on_behalf_of(Caller::default()));
         if !caller.may_read_whole_collections() {
+            // This caller can read nothing that it could ask for, so this yields the usual refusal.
             caller.authorize(Permission::Read(&[]))?;
         }
         loop {
@@ -142,6 +145,7 @@ impl Api {
                 page.next = Some(last.item.key.successor());
                 return Ok(page);
             }
+            // The caller may see nothing on this page, so there is no name to continue from.
             from = next;
         }
     }

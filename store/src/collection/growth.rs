@@ -143,6 +143,7 @@ impl Forecast<'_> {
                 Op::Range(_) | Op::Delete { .. } => {}
                 Op::Put(put) => {
                     let current = self.collection.live_version(&put.key);
+                    // A put without a value keeps the current one, and likewise for the lease.
                     let value = put.value.as_ref().map(|value| value.as_bytes().len());
                     self.replace(
                         &put.key,
@@ -172,7 +173,8 @@ impl Forecast<'_> {
         self.updated_bytes_left =
             self.updated_bytes_left.checked_sub(update.counted_bytes(current.as_ref()))?;
         let mut planned = PlannedUpdates::default();
-        // A refused update fails its transaction, which then adds nothing.
+        // A refused update fails its transaction, which then adds nothing. The 0 is only the update's
+        // position for that error, which is dropped.
         let value = self
             .collection
             .plan_update(update, &mut planned, || 0)

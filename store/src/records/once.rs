@@ -76,6 +76,7 @@ impl Records {
 
     /// Denies a commit, unless it has an outcome.
     pub(super) fn fence_once(&mut self, version: Index, ticket: &OnceTicket) -> CommandResult {
+        // `applied` is already the index of this entry, and a valid point lies before it.
         if let Some(verdict) = self.find_verdict(ticket, self.applied.saturating_sub(1)) {
             return verdict;
         }

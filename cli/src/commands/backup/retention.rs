@@ -27,7 +27,8 @@ pub(super) struct Pruned {
 /// Whether a backup has any key or lease. `None` if it is partial, or of another ring or collection than
 /// `saved`.
 fn has_data(path: &Path, saved: &Header, keys: &BackupKeys) -> Result<Option<bool>, FileError> {
-    // Opening a pipe would block.
+    // Anything but a file is left alone, since opening a pipe would block. A file without bytes has no
+    // header, and counts as an empty backup of this ring (invariant 1).
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() == 0 {
         return Ok(metadata.is_file().then_some(false));
@@ -86,6 +87,8 @@ fn delete_old(
             pruned.foreign.push(name);
             continue;
         };
+        // A backup with data is displaced only by newer ones with data (invariant 2), and an empty one by
+        // any.
         if (if has_data { newer_with_data } else { newer }) >= keep.get() {
             old.push(name);
         }

@@ -79,6 +79,8 @@ pub(super) fn endpoint(address: &str) -> Result<String, String> {
 }
 
 impl EtcdFlags {
+    /// Copies from the etcd at `from` to the ring at `to`, and cuts over: at once, or with `--follow` at a
+    /// signal.
     pub(super) async fn run(
         &self,
         from: &[String],
@@ -185,6 +187,8 @@ async fn follow(mirror: &mut Mirror, is_human_readable: bool) -> Result<Report, 
     }
 }
 
+/// `copied`, `skipped` and `removed` count the keys of the first pass, and `changed` the events after it. The
+/// copy is *settled* if only the end of leases changed the source during the cut-over.
 fn output(report: &Report, (from, to): (String, String), took: Duration) -> Output {
     let Report { copied, skipped, removed, changed, verified, leases, source_revision, revision, is_settled } =
         *report;

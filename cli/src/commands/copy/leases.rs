@@ -1,5 +1,6 @@
 //! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can keep
-//! renewing them there.
+//! renewing them there. The source and the destination are the two rings of `kvnode copy`, which goes over
+//! the source in repeated *passes*.
 //!
 //! Invariants:
 //! 1. A mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full
@@ -89,7 +90,8 @@ impl Leases {
         let grant =
             GrantRequest { collection: collection.clone(), ttl_seconds, lease, ends_with_keys: false };
         match self.to.grant_lease(grant).await {
-            // An earlier run has granted it. If it has just expired, the next pass grants it again.
+            // An earlier run of the command has granted the lease. If the renewal fails because the lease has
+            // just expired, the next pass grants it again.
             Err(Error::Conflict { .. }) => {
                 if is_renewed {
                     drop(self.to.renew_lease(RenewRequest { collection, lease }).await);
@@ -103,6 +105,7 @@ impl Leases {
     }
 }
 
+/// The IDs of all leases of a collection, which a request with the ID 0 lists.
 pub(super) async fn ids(ring: &Client, collection: &str) -> Result<BTreeSet<i64>, Error> {
     let all = ring
         .leases(LeasesRequest { collection: collection.to_owned(), lease: 0, ..Default::default() })
@@ -110,6 +113,7 @@ pub(super) async fn ids(ring: &Client, collection: &str) -> Result<BTreeSet<i64>
     Ok(all.leases.iter().map(|l| l.lease).collect())
 }
 
+/// Renews each lease at the destination after a third of its TTL.
 async fn keep_alive(to: Client, table: Arc<Mutex<Table>>) {
     loop {
         sleep(RENEWAL_TICK).await;

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. Records are returned in the order of their keys.
-//! 2. At most three pages are held.
+//! 2. At most three pages are held: the caller's, one in the channel, and one at the task that reads.
 
 use crate::backups::ttls::now_ms;
 use crate::bulk::lister::{Retries, check_permission};
@@ -77,6 +77,7 @@ async fn read_pages(
     sender: mpsc::Sender<Page>,
 ) -> Result<(), Diagnostic> {
     let mut retries = Retries::new(timeout);
+    // A listing would silently leave out the keys that the user may not read.
     while let Err(report) = check_permission(&client, &prefix).await {
         retries.wait(&client, report).await?;
     }
@@ -87,6 +88,7 @@ async fn read_pages(
         match pages.next().await {
             Ok(None) => return Ok(()),
             Ok(Some(page)) => {
+                // This fails only if the caller has stopped.
                 if sender.send((page, Instant::now())).await.is_err() {
                     return Ok(());
                 }

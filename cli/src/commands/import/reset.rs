@@ -1,4 +1,5 @@
-//! `import --delete`: resets the keys in a scope to their state in a backup.
+//! `import --delete`: resets the keys within `--prefix` and `--collection` to their state in a backup. The
+//! *extra keys* are those that only the ring has, and `Coverage` describes those of the backup.
 //!
 //! A *preview* compares the verified backup with the ring, and records the version of each key. The second
 //! round deletes and writes the keys that still have those versions. It deletes first, because the mistake
@@ -62,6 +63,8 @@ impl Reset<'_> {
     pub(super) async fn run(self, mut input: Box<dyn Input>, format: Format) -> Result<Output, Diagnostic> {
         let Reset { import, target, checked, .. } = &self;
         let (mut client, mut preview) = (target.connect().await?, Counts::default());
+        // The preview has two halves. The first finds the extra keys to delete (`planned`), and the backup's
+        // keys that have a TTL or a lease in the ring (`expiring`). The second is a dry run of the writes.
         let (planned, expiring) = self.extra_keys(&client).preview(&mut preview).await?;
         let expiring = Arc::new(expiring.finish(self.coverage.restarts_ttls));
         import
@@ -174,6 +177,7 @@ impl Reset<'_> {
         with_counts(Diagnostic { message, fix, ..e }, done)
     }
 
+    /// `done` counts what the second round has done. Without that round, it is the preview too.
     fn warnings(&self, preview: &Counts, done: &Counts) -> Vec<String> {
         let mut warnings = self.checked.warnings.clone();
         // A prefix that neither side has is probably misspelled.

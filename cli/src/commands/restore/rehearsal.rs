@@ -1,4 +1,5 @@
-//! The private node of `restore --rehearse`, which runs on a thread of the command and ends with it.
+//! The private node of `restore --rehearse`, which runs on a thread of the command and ends with it. The
+//! backup is restored into that node, to show that it can be restored and how long that takes.
 //!
 //! Invariants:
 //! 1. It takes no setting from the environment except the memory limit. So it has no join address, directory
@@ -56,6 +57,7 @@ impl Rehearsal {
         target: &ClientOptions,
         backup: &Summary,
     ) -> Result<(Rehearsal, NodeEnd), Diagnostic> {
+        // This only finds a free port, and releases it for the node to bind.
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let endpoint = free.map_err(cannot_start)?.to_string();
         let (ring_name, secret) = (
@@ -112,7 +114,8 @@ impl Rehearsal {
         }
     }
 
-    /// The result of a rehearsal that has taken so long.
+    /// The result of a rehearsal that has taken `duration`. If the node keeps running, it says how to reach
+    /// it.
     pub(super) fn output(
         &self,
         path: &Path,

@@ -19,9 +19,12 @@ pub(super) struct Monitor<'a> {
     pub(super) checks: &'a [HealthCheck],
     pub(super) thresholds: Thresholds,
     pub(super) interval: Duration,
+    /// The certificates for checks that use TLS.
     pub(super) files: &'a Files,
+    /// What the entry says about the instance, such as its tags and metadata.
     pub(super) details: Details,
-    /// Without `--keep-failing` there are no warnings: only 2xx is healthy.
+    /// Whether a check with a warning counts as healthy, as it does with `--keep-failing`. Otherwise it is
+    /// critical.
     pub(super) has_warnings: bool,
 }
 
@@ -38,6 +41,9 @@ fn summary(output: &str) -> &str {
 impl Monitor<'_> {
     /// Publishes every change of the entry and of the report, which `wanted` has in that order. It runs
     /// beside the calls to the ring, so that an outage delays no check.
+    ///
+    /// It publishes `Some(Ok(value))` for a key that should exist, `Some(Err(reason))` for one that should
+    /// not, and `None` while that is undecided.
     pub(super) async fn run(&self, wanted: [watch::Sender<Wanted>; 2]) -> ! {
         let mut thresholds = vec![self.thresholds.clone(); self.checks.len()];
         let unknown =
@@ -49,14 +55,16 @@ impl Monitor<'_> {
             for ((outcome, thresholds), state) in outcomes.into_iter().zip(&mut thresholds).zip(&mut states) {
                 let is_healthy = outcome.status == Status::Passing
                     || outcome.status == Status::Warning && self.has_warnings;
+                // `record` is false for a result that contradicts the check's health, until enough such
+                // results have come in a row. A result with the same summary is no change.
                 if thresholds.record(is_healthy) && summary(&outcome.output) != summary(&state.output) {
                     (state.status, state.output) =
                         (if is_healthy { outcome.status } else { Status::Critical }, outcome.output);
                 }
             }
             let entry = match states.iter().find(|state| state.status == Status::Critical) {
-                // A check starts as critical, without an output. Until it reaches a threshold, nothing is
-                // wanted.
+                // A check starts as critical, without an output. Until it has a result that counts, the entry
+                // is undecided.
                 Some(failing) => {
                     (!failing.output.is_empty()).then(|| Err(summary(&failing.output).to_owned()))
                 }

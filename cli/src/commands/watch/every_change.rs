@@ -15,12 +15,13 @@ use std::time::{Duration, Instant};
 
 /// The pause before the watch tries again to reach a node.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// A watch that prints only changes repeats its position this often, so that the last one does not age out.
+/// A watch that prints only changes repeats its position this often, because an old position becomes unusable
+/// once the history is trimmed.
 const POSITION_INTERVAL: Duration = Duration::from_mins(1);
 /// The node's default for the events of one batch.
 const BATCH_EVENTS: u32 = 1000;
 
-/// Parses a share such as `2/8`.
+/// Parses a share such as `2/8`, by which eight consumers divide the changes among themselves.
 pub(super) fn parse_share(text: &str) -> Result<(u32, u32), String> {
     let numbers = text
         .split_once('/')
@@ -66,17 +67,21 @@ fn batch_json(batch: &ChangeBatch, position: &[u8], is_whole: bool) -> Json {
 /// How a watch of every change starts and ends.
 pub(super) struct EveryChange {
     pub(super) options: WatchChanges,
+    /// Whether it watches the changes of whole collections, and not those of plain keys.
     pub(super) is_of_collections: bool,
     /// Whether `--every-change` or `--collections` was given. Otherwise the prefix only happens to have a
     /// history, and the command prints and ends like a watch without one.
     pub(super) is_requested: bool,
+    /// Whether the current values are printed first. That phase is the *listing*.
     pub(super) is_initial: bool,
     /// Whether `--whole-transactions` was given.
     pub(super) is_whole: bool,
+    /// The command ends after this many events.
     pub(super) events_max: Option<u64>,
 }
 
 impl EveryChange {
+    /// Opens the watch. It resumes at `positions`, unless that is empty.
     pub(super) async fn start(&self, positions: Vec<Vec<u8>>) -> Result<ChangeWatch, Error> {
         let limit = self
             .events_max
@@ -98,6 +103,7 @@ impl EveryChange {
         options.start().await
     }
 
+    /// Prints the watch's batches until `events_max` is reached or the watch fails.
     pub(super) async fn follow(&self, mut watch: ChangeWatch, format: Format) -> Result<(), Diagnostic> {
         print_stderr(if self.is_of_collections { "watching collections" } else { "watching every change" });
         let mut printer = Printer::new(
@@ -105,7 +111,8 @@ impl EveryChange {
             self.events_max,
             if self.is_of_collections { "REVISION" } else { "VERSION" },
         )?;
-        // Only this line has a position if no change ever follows.
+        // A first line gives the starting position, in case no change ever follows. A watch that was not
+        // requested prints that line only if it will print no event at all.
         if format == Format::Json && (self.is_requested || self.events_max == Some(0) && !self.is_initial) {
             let mut first = keys_json(&[], self.is_initial, Some(watch.position()), 0);
             first["lag_milliseconds"] = 0.into();
@@ -116,15 +123,19 @@ impl EveryChange {
         }
         let (mut printed, mut unreachable) = (watch.position().to_vec(), 0);
         let (mut was_listing, mut was_consistent) = (self.is_initial, false);
+        // `None` until a batch is printed. A watch that was not requested repeats no position before that.
         let mut printed_at: Option<Instant> = None;
         while printer.events_left > 0 {
             let batch = match watch.next().await {
                 Ok(batch) => batch,
+                // As for a watch without a history, `recover` pauses after a passing error and returns any
+                // other.
                 Err(error) if !self.is_requested => {
                     recover(error, "resume with the last --position, or start again with --initial").await?;
                     continue;
                 }
-                // Its position stays valid during an outage, so it waits.
+                // The watch's position stays valid during an outage, so the command waits for as long as that
+                // lasts.
                 Err(error @ (Error::Unavailable(_) | Error::CannotConnect { .. })) => {
                     print_stderr(format!("no node serves the watch; retrying: {error}"));
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -134,6 +145,8 @@ impl EveryChange {
             };
             let has_reach_changed = warn_of_reach(&mut unreachable, batch.partitions_unreachable);
             let has_listed = core::mem::replace(&mut was_listing, batch.is_listing) && !batch.is_listing;
+            // The mark says whether the events so far are whole transactions. Only JSON has a field for it,
+            // so the other formats report its changes on stderr.
             let has_mark_changed =
                 core::mem::replace(&mut was_consistent, batch.is_consistent) != batch.is_consistent;
             let is_mark_shown = has_mark_changed && format != Format::Json;
@@ -142,6 +155,8 @@ impl EveryChange {
             }
             let has_progress = watch.position() != printed || !batch.lag.is_zero();
             let is_position_old = printed_at.is_some_and(|at| at.elapsed() >= POSITION_INTERVAL);
+            // Mere progress is printed each time if the watch was requested, and otherwise once in each
+            // `POSITION_INTERVAL`.
             if !batch.events.is_empty()
                 || has_reach_changed
                 || has_listed

@@ -1,11 +1,15 @@
 //! Protects cells from spreadsheets, which ignore quotes when they decide what a cell means.
 //!
+//! To *guard* a cell is to put an apostrophe before its text, so that a spreadsheet leaves the text alone. A
+//! *mark* is a note in a row's type cell on how the row was written: `guarded_COLUMN`, `COLUMN_bytes=N` or
+//! `lf`.
+//!
 //! Invariants:
-//! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe. Reading
-//!    removes it only from a file with all columns of an export, or where a mark says so, because in anyone
-//!    else's file it is data.
-//! 2. With `--spreadsheet`, every cell with text gets one, because what a spreadsheet reformats depends on
-//!    its language. The row then has a mark for each apostrophe after its type, as in `string+guarded_value`.
+//! 1. A spreadsheet takes no written cell for a formula. A cell that looks like one is guarded. Reading
+//!    removes the apostrophe only from a file with all columns of an export, or where a mark says so, because
+//!    in anyone else's file it is data.
+//! 2. With `--spreadsheet`, every cell with text is guarded, because what a spreadsheet reformats depends on
+//!    its language. The row then has a mark for each guarded cell, as in `string+guarded_value`.
 //! 3. Where a mark shows that a cell was reformatted or cut off, the row is refused.
 
 use std::borrow::Cow;
@@ -106,7 +110,8 @@ impl<'a> Marks<'a> {
         self.iter().find(|mark| *mark != LF && !columns.iter().any(|column| is_about(mark, column)))
     }
 
-    /// The text that was written to a cell, or why it is lost. An export guards formulas even without a mark.
+    /// The text that was written to a cell, or why it is lost. `is_export` says that the file has all columns
+    /// of an export, which guards formulas even without a mark.
     pub(super) fn text<'c>(
         self,
         column: &str,

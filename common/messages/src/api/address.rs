@@ -28,7 +28,7 @@ pub enum AddressReport {
     },
     /// The node there is a member of this node's ring, and speaks no protocol that this release does.
     TooOld(NodeId),
-    /// A ring that this node cannot join is in contact with it, because their releases or security settings
+    /// This node is in contact with a ring, but cannot join it, because their releases or security settings
     /// do not match.
     LockedOut,
 }

@@ -6,6 +6,9 @@
 //! conclusion. If a place is missing, for example because the rule is new, the transaction commits without
 //! places. A watch then cannot tell when it has all events of the transaction.
 //!
+//! Each place has a role: the participant only `Reads`, or it holds `Locks` that a later finish applies, or
+//! the entry at the place itself `Writes`, as the conclusion does.
+//!
 //! Source: `docs/design/watches.md`, "Whole transactions".
 
 use super::{Coordinator, Stage};
@@ -35,6 +38,7 @@ pub(super) enum Placing {
 }
 
 impl Placing {
+    /// A run collects places only if it commits, and may write a plain key that a rule covers.
     pub(super) fn of(ctx: &Context, request: &TxRequest) -> Placing {
         let rules = &ctx.history_rules;
         let is_recorded = !rules.all.is_empty()
@@ -62,6 +66,8 @@ impl Coordinator {
     /// Records the log index with which a partition has answered. `None` means that its answer had no place.
     fn note_place(&mut self, op_index: usize, index: Option<u64>) {
         let Placing::Collecting(others) = &mut self.placing else { return };
+        // The answer to the conclusion has the decision partition's place, which completes the list. The
+        // answers to the lock requests before it have the other places.
         if self.stage == Stage::Deciding
             && let Some(index) = index
         {
@@ -85,7 +91,8 @@ impl Coordinator {
         }
     }
 
-    /// The participants for the conclusion. A commit without locks is one entry, and needs no places.
+    /// The participants for the conclusion. A commit without locks, for which `tx` is `None`, is one entry
+    /// and needs no places.
     pub(super) fn participants_to_log(&self) -> Participants {
         match &self.placing {
             Placing::Collecting(others) if self.tx.is_some() => {
@@ -109,8 +116,8 @@ impl Coordinator {
         is_needed
     }
 
-    /// Goes on to the finishes. Without an answer they have no places, because the locks must not wait for
-    /// those.
+    /// Goes on to the finishes. If the answer has no places, the finishes go without them, because asking
+    /// again would keep the keys locked.
     pub(super) fn on_places(&mut self, result: OperationResult) {
         if let Placing::Collecting(others) = core::mem::replace(&mut self.placing, Placing::Omitted)
             && let OperationResult::Answered(AttemptResult::CommittedAt(_, all)) = result

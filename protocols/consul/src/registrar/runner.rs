@@ -1,5 +1,7 @@
 //! This node's share of the registry's background work. As a *runner*, it runs checks, deregisters what stays
-//! critical, copies instances to `services` (the mirror), and ends sessions whose checks have failed.
+//! critical, copies instances to `services` (the mirror), and ends sessions whose checks have failed. Each
+//! runner announces itself with a record in the registry, and `Assignment` divides the work among those
+//! records.
 //!
 //! Invariants:
 //! 1. A node gets work only while it renews the lease of its runner record, so the work of one that is dead
@@ -50,6 +52,7 @@ pub(crate) async fn run(api: Api) {
 
 struct Runner {
     api: Api,
+    /// The ID of this node's runner record.
     own: Id,
 }
 
@@ -60,6 +63,7 @@ fn has_work(view: &View) -> bool {
 }
 
 impl Runner {
+    /// Keeps this node's runner record while there is work, and gives it up when the node begins to leave.
     async fn stay_registered(&self) -> ! {
         let (catalog, mut lease) = (self.api.catalog(), None);
         loop {
@@ -79,6 +83,8 @@ impl Runner {
         }
     }
 
+    /// Renews the lease, or grants a new one if it has ended. Then it writes the record, unless that has the
+    /// lease already or the node's copy of the registry is too stale to tell.
     async fn renew(&self, current: &mut Option<LeaseId>) -> Result<(), CollectionError> {
         let (collections, name) = (self.api.collections(), collection());
         let lease = match *current {
@@ -98,6 +104,8 @@ impl Runner {
             (Checker::new(&self.api, &self.own), Reaper::default(), 0);
         loop {
             let Some(registry) = self.api.catalog().current_registry() else {
+                // The copy is stale, as in an outage. The reaper's times start again, because it could not
+                // see whether a check has recovered.
                 (reaper, revision) = (Reaper::default(), 0);
                 self.api.catalog().wait_for(|view| !view.is_stale()).await;
                 continue;
@@ -127,6 +135,7 @@ impl Runner {
                 self.api.catalog().wait_for(|view| view.registry.revision() != seen).await.registry;
             let is_own = registry.runners.is_empty()
                 || Assignment::new(&registry, &self.own.node).owns(&Id::new("", "sessions"));
+            // The hosts with a check that has failed since then. `None` stands for all.
             let nodes = done.and_then(|revision| registry.recent_failures.after(revision));
             if is_own && let Err(error) = ties::end_failed(&keyspace, nodes).await {
                 debug!(?error, "cannot end the sessions whose checks have failed");

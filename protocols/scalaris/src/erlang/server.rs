@@ -1,4 +1,7 @@
-//! The listener, which admits connections and runs their handshakes.
+//! The listener of the Erlang interface, which admits connections and runs their handshakes.
+//!
+//! Scalaris' clients connect as Erlang nodes do. They ask the port mapper *epmd* for the *distribution port*
+//! of a node's name, and then prove on that port that they know the cookie.
 
 use crate::api::latencies::Latencies;
 use crate::erlang::epmd::{self, PortMapper, Registration};
@@ -70,7 +73,8 @@ impl Server {
         let host_addresses = if name.contains('@') { Vec::new() } else { host_addresses().await };
         let mut listeners = vec![listener.into_std()?];
         if addr.ip() == Ipv4Addr::LOCALHOST {
-            // The Java client dials this machine by its host name, which Debian resolves to 127.0.1.1.
+            // The Java client dials this machine by its host name, which Debian resolves to 127.0.1.1. Such
+            // an extra address is skipped if it cannot be bound.
             for ip in host_addresses.iter().filter(|ip| ip.is_ipv4() && ip.is_loopback() && **ip != addr.ip())
             {
                 listeners.extend(
@@ -132,7 +136,9 @@ impl Server {
         let ended = async move {
             let mappers = mappers.into_iter().map(|mapper| mapper.run(&sources));
             shutdown.run_until_cancelled(join_all(mappers)).await;
+            // Without any mapper, the line above returns at once.
             shutdown.cancelled().await;
+            // Each connection holds a slot, so all slots are free once all connections have ended.
             let _ = timeout(DRAIN_MAX, slots.acquire_many(slot_count)).await;
         };
         (Box::new(listen), ended)

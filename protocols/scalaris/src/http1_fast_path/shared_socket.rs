@@ -41,6 +41,7 @@ pub(super) struct SharedSocket {
     task: Waker,
     /// The task has nothing to do until the next request arrives and wakes it.
     pub(super) is_parked: Cell<bool>,
+    /// The callback sets this when the core has replied.
     pub(super) remaining: Cell<Option<RemainingWork>>,
 }
 
@@ -62,6 +63,7 @@ impl SharedSocket {
         {
             let body = pages.render(replied);
             BUFFERS.with_borrow_mut(|(heads, answer)| {
+                // `false` keeps the connection open after this response.
                 heads.begin(answer, now, body.len(), false);
                 answer.extend_from_slice(body.as_bytes());
                 self.try_write(answer)
@@ -98,7 +100,7 @@ impl SharedSocket {
         poll_fn(|context| self.poll_write(context, &mut bytes)).await
     }
 
-    /// Writes an answer with this body.
+    /// Writes a response with this body, from the task. `is_last` announces that the connection closes.
     pub(super) async fn answer(&self, now: Time, body: &[u8], is_last: bool) -> io::Result<()> {
         /// This much of the body is sent in one write with the head.
         const COPIED_BYTES_MAX: usize = 4 << 10;

@@ -1,4 +1,6 @@
-//! The page `vm`: the nodes of this process, and the other processes of the ring.
+//! Scalaris' JSON-RPC endpoint (*page*) `vm`: the nodes of this process, and the other processes of the ring.
+//!
+//! The names in the responses are Scalaris' own: a *VM* is a process, and `yaws_port` is its client port.
 
 use super::{Server, ok};
 use crate::api::process::{
@@ -45,6 +47,7 @@ impl Server {
             }
             VmCall::ShutdownNodes(which) => self.end_nodes(which).await,
             VmCall::GetOtherVms(max) => self.other_processes(max).await,
+            // No other process could take over the data.
             VmCall::ShutdownVm if !has_partner(&self.api).await? => Ok(status("no_partner_found")),
             VmCall::ShutdownVm => {
                 virtual_nodes(self.info())?.shut_down();
@@ -85,6 +88,7 @@ impl Server {
         Ok(ok(Json::Array(others.collect())))
     }
 
+    /// Stops virtual nodes. The response has another form for each way of selecting them.
     async fn end_nodes(&self, which: NodeSelector) -> Result<Json, Error> {
         let nodes = virtual_nodes(self.info())?;
         let own = node_status(&self.api).await?.node.id.to_string();

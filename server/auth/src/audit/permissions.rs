@@ -1,4 +1,4 @@
-//! What a line says about a user or a role that is written.
+//! The permissions that a line of the audit log shows when a request writes a user or a role.
 
 use crate::ring_users::{Record, RingUser, Role};
 use crate::users_file::UserEntry;

@@ -18,6 +18,7 @@ struct ObjectDownload {
     client: Arc<S3Client>,
     key: String,
     received_bytes: usize,
+    /// The last bytes that were received, as far as `read` has not returned them yet.
     unread: Cursor<Vec<u8>>,
 }
 
@@ -33,7 +34,8 @@ pub(super) fn start(client: &Arc<S3Client>, key: String) -> Result<Box<dyn Read>
 }
 
 /// Downloads whole objects of known sizes, several at a time. No further download begins after one has
-/// failed.
+/// failed. The result lacks the objects that were not read, and the caller opens those one by one, which
+/// reports the error.
 pub(super) fn together(
     client: &Arc<S3Client>,
     prefix: &str,
@@ -42,6 +44,7 @@ pub(super) fn together(
     let (next, (sender, received)) = (AtomicUsize::new(0), mpsc::channel());
     let whole = |name: &str, bytes: u64| {
         let mut content = Vec::with_capacity(usize::try_from(bytes).ok()?);
+        // The extra byte reveals an object that is longer than expected.
         let mut object = start(client, format!("{prefix}{name}")).ok()?.take(bytes.saturating_add(1));
         (ring::to_u64(object.read_to_end(&mut content).ok()?) == bytes).then_some(content)
     };
@@ -68,6 +71,7 @@ fn request(client: &S3Client, key: &str, offset: usize) -> Result<Response, Diag
     let call = if offset > 0 { call.header("range", format!("bytes={offset}-")) } else { call };
     let response = client.retried(|| client.send(&call)).map_err(|e| client.diagnose(&call, e))?;
     if offset > 0 {
+        // A server that ignores the range would send the object from its start.
         client.required(header(&response, "content-range"), "Content-Range")?;
     }
     Ok(response)
@@ -87,6 +91,7 @@ impl ObjectDownload {
                 Err(e) if attempts == ATTEMPTS_MAX => {
                     return Err(self.client.diagnose(&Call::new(Method::Get, &self.key, &[]), e.into()));
                 }
+                // The connection has broken or fallen silent, so the rest is requested again.
                 Err(_) => self.response = request(&self.client, &self.key, self.received_bytes)?,
             }
             attempts += 1;

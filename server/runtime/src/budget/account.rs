@@ -3,6 +3,13 @@
 //! A call takes memory in one of two ways. A `Grant` lasts until it is dropped, and can be attached to the
 //! bytes of a response. What a call *holds* has no handle, and lasts until the call is answered, when its
 //! account is *settled*. Either fails if the bytes do not fit, unless they are *forced*.
+//!
+//! Bytes belong to a `Class`, such as requests or responses, and count towards the shares of up to three
+//! *holders*: the connection, the tenant and the user. A `Claim` gives the terms on which they are taken. The
+//! *overdraft* is a little memory beyond the budget, for holders that have few bytes.
+//!
+//! A call also takes *slots*, which limit how much work of one kind runs at once. It waits for those in a
+//! queue, and `is_stale` says that its work is a stale read.
 
 use super::room::{Awaited, Prospect};
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
@@ -60,6 +67,7 @@ pub struct Connection {
     origin: Arc<Origin>,
     /// The tables of a connection never shrink, so it pays for the most calls that it has had open at once.
     calls: Mutex<Grant>,
+    /// Whether a call has begun since the last `was_used`.
     is_used: AtomicBool,
 }
 
@@ -80,6 +88,7 @@ impl Connection {
             })
         };
         budget.connections.fetch_add(1, Ordering::Relaxed);
+        // This grant has an `Origin` of its own, so that it does not count as an open call.
         let calls = Mutex::new(Account::new(origin()).grant(Class::Waiters));
         Connection { origin: origin(), calls, is_used: AtomicBool::new(false) }
     }
@@ -164,6 +173,7 @@ struct Call {
     origin: Arc<Origin>,
     /// It changes only under the lock of `state`.
     is_watch: AtomicBool,
+    /// Set by `note_write`.
     may_have_written: AtomicBool,
     state: Mutex<CallState>,
 }
@@ -190,6 +200,7 @@ struct CallState {
     is_read_only: bool,
     /// Whether its method writes nothing.
     only_reads: bool,
+    /// Set by `expect_value_trees`.
     builds_value_trees: bool,
     responds_with_text: bool,
     /// The name of its user, if there is an audit log.
@@ -197,6 +208,9 @@ struct CallState {
 }
 
 impl Call {
+    /// The connection, the tenant and the user that bytes of this class count towards. Events are shared
+    /// across connections, so they count towards the tenant's watchers instead. What watches take has a share
+    /// apart from the tenant's, which leaves it room to write. An ID of 0 means that there is no such holder.
     fn holders(&self, tenant: Tenant, class: Class) -> Holders {
         let connection = Holder::Connection(Arc::as_ptr(&self.origin).addr(), class);
         let is_of_watch = self.origin.is_client
@@ -263,6 +277,7 @@ impl Call {
         Ok(())
     }
 
+    /// Releases what the call holds without a grant.
     fn settle(&self) {
         let state = &mut *self.state.lock();
         state.builds_value_trees = false;

@@ -14,8 +14,8 @@ impl Clock {
         Clock(Instant::now())
     }
 
-    /// The wall clock at the core's time 0. A wrong clock can only make the versions of a new ring repeat
-    /// those of an earlier one.
+    /// The wall clock at the core's time 0. The core derives the versions of keys from it, so that those of a
+    /// new ring are above those of an earlier one. With a wrong wall clock, they may repeat.
     pub fn origin_unix_ms(&self) -> u64 {
         platform::unix_ms().saturating_sub(self.now().0 / 1000)
     }
@@ -44,12 +44,14 @@ impl CachedClock {
         self.source
     }
 
+    /// Reads the clock, and remembers the reading.
     #[inline]
     pub(super) fn now(&self) -> Time {
         self.latest.set(self.source.now());
         self.cached()
     }
 
+    /// The latest reading, which saves reading the clock again.
     #[inline]
     pub(super) fn cached(&self) -> Time {
         self.latest.get()

@@ -30,6 +30,8 @@ impl Api {
         let Ok(BackupReply::Begun { backup, version_max, .. }) = begun else { return None };
         let mut pinned =
             PinnedCollection { api: self.clone(), collection: collection.clone(), backup, revision: 0 };
+        // If the collection was written since the pin, its revision is too high, and `version_max` is not.
+        // Otherwise `version_max` may be beyond the collection's revision.
         pinned.revision = version_max.min(self.collections.revision(collection).await.ok()?);
         Some(pinned)
     }
@@ -43,8 +45,9 @@ impl PinnedCollection {
 
     /// The next keys in order, which may be none, and whether they are the last.
     pub async fn next_page(&self) -> Result<(Vec<CollectionItem>, bool), ApiError> {
-        // `Next` names no collection, so it would need access to all keys. The node therefore sends it, after
-        // it has checked the caller's access to this collection.
+        // `Next` names no collection, so it would need access to all keys. The node therefore sends it with
+        // its own permissions (the default `Caller`), after it has checked the caller's access to this
+        // collection.
         self.api.authorize_step(BackupRequest::BeginCollection { collection: self.collection.clone() })?;
         let node = self.api.on_behalf_of(Caller::default());
         let reply = node.backup_step(BackupRequest::Next { backup: self.backup }).await?;

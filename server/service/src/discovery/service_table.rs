@@ -1,12 +1,14 @@
-//! The collection `services` at one revision, indexed by name.
+//! The collection `services` at one revision, indexed by the name of the service. Each of its keys is a
+//! healthy *instance* of a service, at one address. A service's *index* is the revision of its last change,
+//! for which blocking queries wait.
 //!
 //! Invariants:
 //! 1. Its size is bounded. An instance that does not fit is left out, and its service is then marked as
-//!    incomplete. Beyond `bytes_max` there is a reserve of half as much, which a service uses only while it
-//!    is smaller than what is left.
+//!    incomplete. Beyond `bytes_max` there is a reserve of half as much, which a service may use only while
+//!    it is no larger than what remains of that reserve. So one huge service cannot crowd out the small ones.
 //! 2. [`ServiceTable::index_of`] rises whenever the instances of that service change.
-//! 3. Some keys are only *copies* of the registry's instances. They are kept apart: they belong to no
-//!    service, and move no index.
+//! 3. Some keys are only *copies* of the registry's instances, which the ring writes for programs that read
+//!    this collection. They are kept apart: they belong to no service, and move no index.
 //!
 //! A clone takes constant time.
 
@@ -217,6 +219,7 @@ impl ServiceTable {
             .value
             .as_ref()
             .map(|value| Entry::new(key, (name, address), Details::from_value(value), item));
+        // A copy is taken out of `new`, so the code below only removes an instance that had its key.
         self.replace_copy(key, new.take_if(|entry| entry.stored.record.is_copy));
         let (position, ip_position) = ((address, key.to_owned()), (address.ip(), key.to_owned()));
         let mut service = self.service(name).cloned().unwrap_or_default();
@@ -235,6 +238,7 @@ impl ServiceTable {
         if let Some(entry) = new.map(Arc::new) {
             let [own, total] =
                 [service.memory_bytes, self.memory_bytes].map(|sum| sum + entry.stored.memory_bytes);
+            // Invariant 1. With a `bytes_max` of 100 and a `total` of 120, the service may have up to 30.
             if total <= self.bytes_max || total + own <= self.bytes_max + self.bytes_max / 2 {
                 (service.memory_bytes, self.memory_bytes) = (own, total);
                 self.one_per_tags.set((name, &entry.stored.record.tags), key, Some(&entry));

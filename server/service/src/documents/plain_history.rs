@@ -24,6 +24,7 @@ impl Api {
         let mut query = KeyEventsQuery {
             key,
             before,
+            // The search begins at the end of the log.
             from: u64::MAX,
             events_max: page_keys(limit),
             bytes_max: PAGE_BYTES_MAX,
@@ -32,6 +33,7 @@ impl Api {
         loop {
             let reply = self.call_core(Request::History(Box::new(HistoryRead::Key(query.clone())))).await?;
             let Reply::History(answer) = reply else { return Err(unexpected(&reply)) };
+            // The answer has no events if no rule covers the key.
             let HistoryAnswer::Key(partition, Some(mut found)) = *answer else {
                 return Err(no_history(Scope::Keys, &query.key).into());
             };

@@ -1,4 +1,5 @@
-//! Sends responses. One that the socket takes at once needs no task.
+//! Sends the responses on an Erlang client's connection, and limits its open calls. A response that the
+//! socket takes at once needs no task.
 
 use bytes::{Buf, Bytes};
 use core::cell::RefCell;
@@ -19,7 +20,9 @@ pub(super) struct Outbox {
     socket: OwnedWriteHalf,
     unsent: RefCell<VecDeque<Bytes>>,
     accounts: Connection,
+    /// Wakes `begin_call` when a call has ended or bytes were sent.
     progressed: Notify,
+    /// Until all is sent, the connection counts towards the limit on connections, and a drain waits for it.
     _held: (OwnedSemaphorePermit, DrainGuard),
 }
 
@@ -71,6 +74,7 @@ impl Outbox {
                 Ok(written) if written < frame.len() => frame.advance(written),
                 Ok(_) => _ = unsent.pop_front(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // The connection is broken, so nothing more can be sent.
                 Err(_) => unsent.clear(),
             }
             self.progressed.notify_one();

@@ -35,6 +35,7 @@ struct Subject {
 }
 
 impl Subject {
+    /// All links of a chain have the sequence number of its base.
     fn is_same_chain(&self, other: &Subject) -> bool {
         (self.term, self.tip.id.sequence()) == (other.term, other.tip.id.sequence())
     }
@@ -43,6 +44,7 @@ impl Subject {
 #[derive(Debug, Default)]
 struct State {
     subject: Option<Subject>,
+    /// Why the subject's chain cannot be restored, if a check has found that.
     damage: Option<Diagnostic>,
     /// Why the destination could not be listed, twice in a row.
     doubt: String,
@@ -100,6 +102,7 @@ impl Proof {
 type Check = fn(&ChainJob<'_>, ChainLinkId) -> Result<Option<Diagnostic>, Diagnostic>;
 
 impl Schedule<'_> {
+    /// Runs both checks for ever. They pause while there is no subject, as at a node without the turn.
     pub(super) async fn prove_continuously(&self) {
         tokio::join!(self.list_periodically(), self.reread_periodically());
     }
@@ -143,6 +146,7 @@ impl Schedule<'_> {
         let (api, location) = (self.api.clone(), self.settings.location.clone());
         let (ring, term, id) = (subject.ring, subject.term, subject.tip.id);
         let work = move |supervision: &Supervision| {
+            // The check's buffers count as the node's memory, even if that is full.
             let _memory = api.account().force(Class::Backups, memory_bytes(&location, 0));
             let storage = destination::open(&location, &config::environment()?)?;
             let keys = BackupKeys::parse(api.info.backup_keys())?;
@@ -153,6 +157,7 @@ impl Schedule<'_> {
             Some(damage) if is_damage(&damage) => {
                 self.api.administration.backups.proof.report(subject, damage)
             }
+            // A passing fault, a missing secret or a newer format says nothing about the chain.
             Some(unreadable) => return Err(unreadable),
             None => debug!(link = id.file(), "the chain has passed a check"),
         }

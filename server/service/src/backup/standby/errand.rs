@@ -35,6 +35,7 @@ impl<R, T> Default for Errand<R, T> {
     }
 }
 
+/// Completes when no call has come back within `UNATTENDED_MAX` after the last one has left.
 async fn unattended<T>(outcome: &watch::Sender<T>) {
     loop {
         outcome.closed().await;
@@ -70,6 +71,8 @@ impl<R: PartialEq, T: Clone + Send + Sync + 'static> Errand<R, T> {
         result
     }
 
+    /// Subscribes to the work for this request, and starts it if necessary. Work for another request is
+    /// aborted.
     fn join(
         &self,
         request: R,
@@ -90,7 +93,8 @@ impl<R: PartialEq, T: Clone + Send + Sync + 'static> Errand<R, T> {
                 result = work => drop(sender.send_replace(Some(result))),
                 () = unattended(&sender) => return,
             }
-            // The caller may be between two calls.
+            // The caller may be between two calls. While this task lives, its next call gets the result
+            // instead of starting the work again.
             sleep(UNATTENDED_MAX).await;
         });
         *current = Some(Running { request, outcome, task });
