@@ -1,4 +1,8 @@
-//! Follows the members of the agent's ring, and moves the agent to a ring that has replaced it.
+//! Keeps the agent's list of its ring's members current, and moves the agent to a ring that has replaced its
+//! own.
+//!
+//! The agent is *pinned* to one ring, and uses only that ring's nodes. If all of those restart without their
+//! data, they form a ring with a new id, the *successor*.
 //!
 //! Invariant: the agent stays while any node of its ring answers. A node that has restarted alone may have
 //! created a ring, which yields to the real one only as long as it has no data.
@@ -21,6 +25,7 @@ const ROUNDS_MIN_IF_SPLIT: u32 = 15;
 /// grows.
 const MEMBERS_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
+/// Looks for a successor during each outage, and pins the agent to it.
 pub(crate) async fn follow_successors(host: &Host) -> ! {
     loop {
         host.wait_for_contact(|contact| contact == Contact::Outage).await;
@@ -34,9 +39,12 @@ pub(crate) async fn follow_successors(host: &Host) -> ! {
     }
 }
 
+/// Waits until only other rings have answered for long enough, and returns the one with the most nodes. Of
+/// equally large rings, all agents choose the one with the lowest id.
 async fn find_successor(host: &Host) -> RingId {
     let mut rounds = 0;
     loop {
+        // This has the ring of each node that answers, and is empty if a node of the agent's own ring does.
         let rings = host.own.replacing_rings().await;
         rounds = if rings.is_empty() { 0 } else { rounds + 1 };
         let nodes = |ring: &RingId| rings.iter().filter(|other| *other == ring).count();
@@ -49,6 +57,7 @@ async fn find_successor(host: &Host) -> RingId {
     }
 }
 
+/// Reads the ring's members again and again, so that the agent can use nodes that are not in `--endpoint`.
 pub(crate) async fn follow_members(host: &Host) -> ! {
     let log = host.log;
     let (mut pauses, mut has_warned, mut known) =
@@ -70,6 +79,7 @@ pub(crate) async fn follow_members(host: &Host) -> ! {
                 );
                 has_warned = true;
             }
+            // This failure may be temporary, so the next attempt comes soon.
             Err(_) => pauses.reset(),
         }
         sleep(pauses.next_delay()).await;

@@ -1,4 +1,5 @@
-//! `upgrade status` and `upgrade finish`.
+//! `upgrade status` and `upgrade finish`. Both call `finish_upgrade`, which raises the ring's feature level,
+//! or with `false` only reports what stands in the way.
 
 use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
@@ -45,7 +46,8 @@ fn obstacles(r: &FinishUpgradeResponse) -> String {
     groups.map(|(what, nodes)| format!("{what}: {}", node_list(nodes))).collect::<Vec<_>>().join("; ")
 }
 
-/// Asks before the step that ends the option to roll back, if it is due.
+/// Asks before the step that ends the option to roll back. It does not ask if a dry run shows that nothing
+/// would change.
 async fn confirm_finish(target: &ClientOptions) -> Result<(), Diagnostic> {
     let client = target.connect().await?;
     let r = client.finish_upgrade(false).await.map_err(diagnose)?;
@@ -74,6 +76,8 @@ impl Upgrade {
             return Err(Diagnostic::new(
                 errors::UPGRADE_BLOCKED,
                 "the upgrade was not finished",
+                // Without an obstacle, a node fails to raise the level only if it is no longer an ordinary
+                // member.
                 if obstacles.is_empty() { "the node is leaving its ring" } else { &obstacles },
                 "upgrade the old nodes, start or remove those that do not respond, then run this again",
             ));
@@ -95,6 +99,7 @@ impl Upgrade {
         } else {
             format!("{unfinished}\n{obstacles}")
         };
+        // A dead member is still listed if it is absent, because it may return with its old release.
         let members: Vec<_> = members
             .into_iter()
             .filter(|m| m.is_absent || !matches!(m.state(), State::Left | State::Dead))

@@ -1,4 +1,5 @@
-//! Records as rows of CSV.
+//! Writes the records of an export as rows of CSV, and reads records from an export or from any other table.
+//! A *record* is a key with its value, TTL and collection.
 //!
 //! `row` splits text into cells, and `header` says what they mean. A row's type can carry *marks*, which
 //! protect its cells from spreadsheets (`guard`). The quotes around the type of the header and of the last
@@ -35,14 +36,14 @@ fn is_plain(text: &str) -> bool {
     !text.contains(|c: char| c.is_control() && c != '\n' && c != '\t')
 }
 
-/// The header, given the place of the first record.
+/// The header. `first` says whether the next record begins the export, and whether the export names its ring.
 pub(super) fn header_row(first: Place<'_>) -> String {
     let type_cell = if first.is_first { "\"type\"" } else { "type" };
     let ring = first.ring.map(|_| format!(",{RING_FIELD}")).unwrap_or_default();
     format!("key,value,{type_cell},ttl_ms,collection,key_base64,expires_at{ring}\n")
 }
 
-/// A row of CSV.
+/// A record as a row. Only the first row names the ring, and only the last has its type in quotes.
 pub(super) fn format(record: &Record, is_for_spreadsheet: bool, place: Place<'_>) -> String {
     let mut guards = Guards::new(is_for_spreadsheet);
     let (key, key_base64) = match str::from_utf8(&record.key) {
@@ -84,7 +85,8 @@ fn value_cell(value: &Value, guards: &mut Guards) -> (String, &'static str) {
     (cell, value.type_name())
 }
 
-/// The record in the cells of [`COLUMNS`].
+/// The record in the cells of [`COLUMNS`], where `None` is a missing cell. `is_export` says that the file has
+/// all columns of an export, so that the apostrophes which protect its cells are removed.
 fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> Result<Record, ReadError> {
     let invalid = |cause: String| ReadError::new(line, cause, "correct that cell");
     let [key, value, type_cell, ttl_ms, collection, key_base64, expires_at] =
@@ -99,6 +101,7 @@ fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> 
         let fix = "take the cell from the original export; if it is right as it is, remove that mark from the row's type";
         marks.text(column, cell, is_export).map_err(|cause| ReadError::new(line, cause, fix))
     };
+    // The empty key is written as `""`. An empty cell without quotes is a missing key.
     let has_key = !key.is_empty() || cells[0].is_some_and(|cell| cell.is_quoted);
     let key = match (&*text("key", key)?, text("key_base64", key_base64)?.trim()) {
         ("", "") if !has_key => Err("the key is empty".to_owned()),
@@ -180,6 +183,7 @@ fn parse_value(cell: &str, type_name: &str) -> Result<Value, String> {
             Ok(b) => Ok(Value::encode(&Data::Bool(b))),
             Err(_) => Err(not_a("the value", text, "bool: true or false")),
         },
+        // A huge integer is written as an object, such as `{"$hex": …}`, and is parsed as JSON below.
         "integer" if !text.starts_with('{') => match formats::json::number(integer_text(text)) {
             Ok(data @ Data::Int(_)) => Ok(Value::encode(&data)),
             Ok(_) | Err(_) => Err(not_a("the value", text, "whole number such as -1234")),
@@ -213,6 +217,7 @@ impl Parser {
         self.header.as_ref().map(Header::warnings).unwrap_or_default()
     }
 
+    /// The next record with its line number, or `None` at the end. Notes the ends of exports in `bounds`.
     pub(super) fn read(
         &self,
         text: &mut Text<impl Read>,
@@ -222,6 +227,7 @@ impl Parser {
         while let Some((line, cells)) = Row::new(header.dialect).read(text)? {
             let is_fence = matches!(cells.as_slice(), [cell] if !cell.is_quoted && cell.text.trim() == FENCE);
             let is_record = !is_fence && header.is_record(line, &cells)?;
+            // This is true for a row whose quoted type still shows that it ends or begins an export.
             let is_marked = header.observe(&cells, is_record, bounds);
             if is_record {
                 let cells = header.select(&cells);

@@ -1,4 +1,4 @@
-//! The one pager, which lists, finds and counts keys of either kind.
+//! Lists, finds and counts plain keys or those of a collection, one page at a time.
 //!
 //! Invariant: only one page is held, so memory does not depend on the number of keys.
 
@@ -117,6 +117,7 @@ impl Keys {
     /// ```
     pub async fn page(&self, listing: Listing<'_>, token: Option<&[u8]>) -> Result<ListedPage, Error> {
         let mut pages = self.pager(listing, token.unwrap_or_default());
+        // The limit 0 asks for the node's default.
         let keys = pages.read_keys(listing.limit.map_or(0, |limit| limit.max(1))).await?;
         let Pages {
             token, folders, plan, revision, is_more, age, missing_partitions, undecided_keys, ..
@@ -144,10 +145,11 @@ impl Keys {
         }
     }
 
-    /// Returns the response, and the endpoint that has sent it.
+    /// Returns the response, and the endpoint that has sent it. A stale read is *hedged*: it also goes to
+    /// another node after a delay, which is longer if the page may take much work.
     async fn call_page(&self, request: &v1::PageRequest) -> Result<(v1::PageResponse, String), Error> {
         let (client, target, hedge_delay) = match &self.0 {
-            // The node would take it for the plain keys.
+            // The node would take an empty name for the plain keys.
             Kind::Collection(c) if c.name().is_empty() => {
                 let (message, cause) = ("the request is malformed", "the name of the collection is empty");
                 let report = Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, "name a collection");
@@ -164,6 +166,7 @@ impl Keys {
         let call = |channel: Channel| channel.unary::<v1::PageResponse>(PAGE, request);
         let (page, node) = match request.stale {
             Some(_) => client.hedge(hedge_delay, Retry::UntilResponse, target, Effect::Read, call).await?,
+            // `true` marks the call as a read, which is safe to repeat.
             None => client.run(target, true, call).await?,
         };
         // A node of 0.9 ignores these options. It also ignores `stale` and `partial`, but its current and
@@ -188,7 +191,8 @@ impl Pages<'_> {
         self.is_more.then_some(&self.token)
     }
 
-    /// Measures the next keys, unless the last ones were. The limit is that of the folders.
+    /// The sizes of the next page's folders and keys, or `None` at the end. The limit counts only the
+    /// folders.
     pub(super) async fn next_usage(&mut self) -> Result<Option<Vec<v1::Usage>>, Error> {
         if !self.is_more {
             return Ok(None);

@@ -140,6 +140,9 @@ impl Fields {
             push_field(last.as_ref(), &mut joined);
         }
         let mut terms = vec![Key::new(&joined)];
+        // A single field gets further terms for `contains`: one for each scalar in a short list, or
+        // `CONTAINER` for a long list or an object. `Opaque` is bytes or malformed JSON, which contain
+        // nothing.
         match last {
             _ if self.0.len() > 1 => {}
             None | Some(Field::Opaque | Field::Scalar(_)) => {}
@@ -177,6 +180,7 @@ impl Fields {
     }
 }
 
+/// The smallest range that covers both.
 fn hull(a: TermRange, b: TermRange) -> TermRange {
     a.start().min(b.start()).clone()..=a.end().max(b.end()).clone()
 }
@@ -190,6 +194,10 @@ enum Elements {
 
 impl Filter {
     /// Where an index of these fields lists all matches, or `None` if the filter does not restrict the first.
+    ///
+    /// The leading fields that the filter *fixes* with `==` give the start of the terms, and the next field
+    /// gives the ranges. For the fields `a, b, c`, the filter `a == 1 and b > 5` has the range from the terms
+    /// of 1 and 5 to those of 1 and the highest number. Later fields, here `c`, do not narrow it.
     pub fn term_ranges(&self, fields: &Fields) -> Option<Vec<TermRange>> {
         if let [field] = &fields.0[..] {
             return self.root.term_ranges(field, Elements::Listed);
@@ -262,6 +270,8 @@ impl Node {
                 .collect::<Option<Vec<_>>>()
                 .map(|all| all.concat()),
             Node::And(operands) => {
+                // The ranges of scalars are intersected. Without any, the ranges of one operand are enough,
+                // because every match satisfies each operand.
                 let common = operands
                     .iter()
                     .filter_map(|node| node.scalar_range(field))

@@ -218,7 +218,9 @@ impl Replay {
                     self.apply_shared_update(partition, update, times.as_deref())?
                 }
                 WalRecord::SharedCheckpoint { log, snapshot, table, update } => {
-                    // The same rule as in `Journal::begin_shared_checkpoints`.
+                    // The first such batch is a base. A later one is unless it is already noted, or has a
+                    // replica's checkpoint before this record. `Journal::begin_shared_checkpoints` has the
+                    // same rule.
                     if self.bases.back().is_none_or(|last| last.batch < start.batch && can_be_base) {
                         self.bases.push_back(start);
                     }

@@ -2,7 +2,8 @@
 //! reply.
 //!
 //! A watcher sends one request after another, each with the position from the last reply. The feed polls the
-//! leaders from a position of its own and drives the methods here.
+//! leaders from a position of its own and drives the methods here. `Lanes` has the feed's state for each
+//! partition, and is unrelated to the lanes of messages.
 //!
 //! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of
 //! its feed, and the feed gives it the events. Where it is behind, it has a position of its own, and sends

@@ -19,7 +19,8 @@ use std::sync::Arc;
 const CLAIMS_INTERVAL: Duration = Duration::from_millis(200);
 
 impl DhtNode {
-    /// Gossips this node's claims if they have changed.
+    /// Gossips this node's claims if they have changed, at most once in `CLAIMS_INTERVAL`, and only while it
+    /// is a member.
     pub(super) fn maintain_claims(&mut self) {
         let is_member = matches!(self.ctx.phase, Phase::Member | Phase::Leaving);
         if self.ctx.now < self.next_claims || !is_member || self.ctx.members.me().leadership.is_none() {

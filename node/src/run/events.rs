@@ -1,4 +1,8 @@
 //! Logs the core's events, and reacts to those that concern the process.
+//!
+//! An event can end the process with an error, or set `restart`, with which the process starts the node
+//! again. `denied` keeps the latest reason why the node has not joined or does not serve yet. It also keeps a
+//! repeated refusal from being logged again.
 
 use super::stop::{Disposal, Restart};
 use super::{NodeProcess, host_names, load, yield_file};
@@ -158,11 +162,14 @@ impl NodeProcess {
     fn on_hold_ended(&mut self) {
         if let Some(ring) = self.waiting_in.take() {
             self.denied = None;
+            // A ring that needed a level wait is an old one, so this node has not just created it.
             self.on_serving(ring, false);
         }
     }
 
-    /// Announces that the node serves, in the way that suits how it was started.
+    /// Announces that the node serves, in the way that suits how it was started. `is_creator` says that it
+    /// has just created the ring. `StartMode::Restored` means that its data directory made it a member
+    /// already.
     fn on_serving(&mut self, ring: RingId, is_creator: bool) {
         if self.mode == StartMode::JoinOnly {
             return info!(ring = %ring, "joined the ring as a gateway");
@@ -170,14 +177,17 @@ impl NodeProcess {
         if self.setup.settings.is_dev {
             return welcome::print_address(self.client_addr);
         } else if self.setup.settings.is_rehearsal {
+            // This node only holds a backup for `kvnode restore --rehearse`.
             return;
         }
-        // A standby has data, so it looks open to a node that joins it. It has a warning of its own.
+        // A standby has data, so it looks open to a node that joins it, and `warn_if_ring_is_open` would be
+        // wrong. It has a warning of its own.
         let awaits_restore = self.setup.settings.core.awaits_restore && self.setup.settings.standby.is_none();
         if awaits_restore && !is_creator && self.mode != StartMode::Restored {
             self.tasks.spawn(warn_if_ring_is_open(self.handle.clone(), ring, self.client_addr));
         }
         if is_creator {
+            // If the destination has backups of a former ring, this says why the new ring is closed.
             self.tasks.spawn(self.former_backups.settle(self.api.clone()));
         }
         let role = if is_creator { "creator" } else { "member" };

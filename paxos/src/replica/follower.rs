@@ -3,6 +3,8 @@
 //! A follower accepts only entries that continue its log, and otherwise reports a *gap*, so that the leader
 //! sends them again. To *catch up* is to fetch decided entries from any replica, or a snapshot if that
 //! replica has truncated them. It needs no leader, and is also how a removed member learns of its removal.
+//!
+//! `self.mirror` is set while the partition is joined, so that a shared log decides its entries.
 
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entries::Entries;
@@ -15,7 +17,9 @@ use std::sync::Arc;
 /// Maximum number of entries in one catch-up response.
 const CATCH_UP_ENTRIES_MAX: usize = 512;
 
-/// The fields of an `Accept` message.
+/// The fields of an `Accept` message. `entries` follow the index `after`. The leader knows the entries up to
+/// `chosen` to be decided, and every member knows those up to `chosen_by_all`. `check_id` is the leader's
+/// latest leadership check, which the reply confirms.
 pub(super) struct Accept<C> {
     pub(super) ballot: Ballot,
     pub(super) after: Index,
@@ -26,6 +30,8 @@ pub(super) struct Accept<C> {
 }
 
 impl<C: Payload> Replica<C> {
+    /// Handles a leader's proposal: refuses an old ballot, or follows the sender, stores the entries and
+    /// votes. After a gap, the reply says where this log ends.
     pub(super) fn on_accept(
         &mut self,
         process: &mut ProcessState,
@@ -85,7 +91,10 @@ impl<C: Payload> Replica<C> {
         self.chosen > self.members.index || self.mirror.is_some()
     }
 
-    /// Handles a catch-up request from a replica that lags or is not a member.
+    /// Handles a catch-up request from a replica that lags or is not a member. `membership` is the index of
+    /// the sender's membership, and `chosen` that of its last decided entry. The reply is the notice of its
+    /// removal, a request of this replica's own if the sender is ahead, the next entries, or a hint that they
+    /// are truncated.
     pub(super) fn on_catch_up_request(
         &mut self,
         from: NodeRef,
@@ -93,7 +102,8 @@ impl<C: Payload> Replica<C> {
         chosen: Index,
         out: &mut Outbox<C>,
     ) {
-        // A learner looks like a removed member. Only the leader can tell them apart.
+        // A learner looks like a removed member, and only the leader can tell them apart. So another replica
+        // counts the sender as removed only if the sender's membership is older than its own.
         let is_learner = self.update_learner(from.id, chosen);
         let is_known_out = membership < self.members.index || self.is_leader();
         // A node in an undecided reconfiguration may become a member, no matter who sent its snapshot.

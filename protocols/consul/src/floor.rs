@@ -4,6 +4,10 @@
 //! The nodes share a floor, which is a record of the ring's own collection, and treat every older change as
 //! if it had happened at the floor. Each node reads the floor from its copy of that collection.
 //!
+//! For example, a service last changed at revision 40, and a node that has just started knows only the
+//! changes after 90. It raises the floor to the current revision, 100, and all nodes then give that service
+//! the index 100.
+//!
 //! Invariants:
 //! 1. A node answers only with a floor after which it knows all changes, and raises the floor if it has to.
 //!    So the later of the floor and a result's last change is the same at every node.
@@ -26,11 +30,12 @@ use tracing::debug;
 /// A copy of this age shows that the record is unavailable, so requests no longer wait for it.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The floor of the results that come from `N` collections.
+/// The floor of the results that come from `N` collections, with one revision for each.
 pub(crate) struct Floor<const N: usize> {
     /// The node's own API, so that no client needs the permission or the memory to raise the floor.
     node: Api,
     key: Key,
+    /// Lets only one request of this node raise the floor at a time. The others then find it raised.
     raising: Mutex<()>,
     /// When a request first found this node without a copy. The time since then stands for the copy's age.
     first_needed: OnceLock<Instant>,
@@ -81,13 +86,16 @@ impl<const N: usize> Floor<N> {
     /// The floor for a result at the revisions `now`, from a node that knows the changes after `known_after`.
     /// If the floor has to be raised, this waits for at most `patience`.
     pub(crate) async fn agree(&self, known_after: [u64; N], now: [u64; N], patience: Duration) -> [u64; N] {
-        // Nothing was ever written, and the floor's record would count as data in a ring that has none.
+        // A collection that was never written has the revision 1. No floor is stored then, because its record
+        // would count as data in a ring that has none.
         let is_unused = now == [1; N];
         if !is_unused && !covers(self.last_known(), known_after) && !patience.is_zero() && self.is_available()
         {
             let result = timeout(patience, Box::pin(self.raise(known_after, now))).await;
             debug!(?result, ?now, "raised the floor of Consul's indexes");
         }
+        // If the floor could not be raised, `known_after` takes its place (invariant 3). A floor that is
+        // ahead of the result is lowered to the result's revision.
         let floor = self.last_known().unwrap_or(known_after);
         core::array::from_fn(|i| floor[i].max(known_after[i]).min(now[i]))
     }
@@ -113,6 +121,7 @@ impl<const N: usize> Floor<N> {
     }
 }
 
+/// Whether there is a floor, and a node that knows the changes after `known_after` knows all those after it.
 fn covers<const N: usize>(floor: Option<[u64; N]>, known_after: [u64; N]) -> bool {
     floor.is_some_and(|floor| floor.into_iter().zip(known_after).all(|(floor, known)| floor >= known))
 }

@@ -61,6 +61,7 @@ impl<'a> Fallback<'a> {
         };
         match result {
             Ok(Ok(found)) => Ok(Some(found)),
+            // Only an unavailable ring (503, 504) or a timeout is a reason for a stale read.
             Ok(Err(error)) if !matches!(error.diagnostic().code.http, 503 | 504) => Err(error),
             Ok(Err(_)) | Err(_) => Ok(None),
         }

@@ -1,4 +1,8 @@
 //! `kvnode.v1.Documents/WatchChanges`: the watch of every change, whose events come from a rule's history.
+//!
+//! The service's `ChangeWatcher` produces batches of events, which this module encodes and streams. Each
+//! response has the position after its events, as a *token*. To save bytes, it may instead have *patches*
+//! that turn the previous token into the new one.
 
 use crate::documents::{count, malformed};
 use crate::encoded_stream::{self, Encoded};
@@ -47,9 +51,12 @@ impl Intervals {
 /// token.
 type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
 
+/// Converts an event. `is_partial` says that its transaction continues in the next batch.
 fn event_to_wire(delivered: DeliveredEvent, is_partial: bool, form: ValueForm) -> v1::ChangeEvent {
     let WatchEvent { index, kind, name, item, version, value, ttl_ms, .. } = delivered.event;
     let text = |key: &Key| String::from_utf8_lossy(key.as_bytes()).into_owned();
+    // The conversion of a history's events is reused. For a cause that no history has, it gets `Write` as a
+    // placeholder, which `other_cause` then replaces.
     let (cause, other_cause) = match kind {
         EventKind::Applied(cause) => (cause, None),
         EventKind::Named | EventKind::Revised { .. } | EventKind::Deleted => (history::Cause::Write, None),
@@ -62,7 +69,8 @@ fn event_to_wire(delivered: DeliveredEvent, is_partial: bool, form: ValueForm) -
     if let Some(cause) = delivered.is_unmatched.then_some(Cause::Filter).or(other_cause) {
         wire.set_cause(cause);
     }
-    // If `name` is that of a collection, it moves from the field `key` to `collection`.
+    // If `name` is that of a collection, it moves from the field `key` to `collection`. After a gap, a
+    // restore or the collection's deletion, the client has to clear its copy of the collection.
     if let Some(item) = item {
         wire.collection = core::mem::replace(&mut wire.key, text(&item));
     } else if matches!(kind, EventKind::Gap | EventKind::Restored | EventKind::Deleted) {
@@ -101,6 +109,7 @@ impl GrpcApi {
             scope: if r.collections { Scope::Collections } else { Scope::Keys },
             prefix: &r.prefix,
             filter: r.filter.map(|filter| self.compile_filter(None, filter)).transpose()?,
+            // A request that sets neither field follows all partitions.
             share: if (r.share, r.shares) == (0, 0) {
                 Share::ALL
             } else {

@@ -1,4 +1,5 @@
-//! Decodes the fields that `Execute` and `Commit` have in common.
+//! Decodes the fields that the gRPC methods `Execute` and `Commit` have in common: a transaction's
+//! operations, its transaction log and its commit ID.
 
 use super::kv::{Finisher, PreparedOperation, malformed};
 use crate::GrpcApi;
@@ -19,7 +20,8 @@ pub(crate) const LOG_ENTRY_BYTES: usize = 192;
 pub(crate) const COMMIT_ID_BYTES: usize = 16;
 
 impl GrpcApi {
-    /// Converts an operation to a transaction step.
+    /// Converts an operation to a transaction step, and the `Finisher` that turns the step's reply into its
+    /// result.
     #[allow(clippy::wildcard_enum_match_arm, reason = "an operation becomes no other request")]
     pub(crate) fn step(&self, op: v1::Operation) -> Result<(Step, Finisher), ApiError> {
         let PreparedOperation { request, finish } = self.operation(op)?;
@@ -79,8 +81,9 @@ pub(crate) fn commit_id_bytes(bytes: &[u8]) -> Result<[u8; COMMIT_ID_BYTES], Api
     })
 }
 
-/// Decodes a client's log within the memory budget. `is_repeated` says that the call repeats a commit, so
-/// that a refusal is an unknown outcome.
+/// Decodes a client's log within the memory budget. `is_repeated` says that the call repeats a commit. An
+/// earlier sending may then have committed, so a refusal for size or memory is reported as an unknown
+/// outcome.
 pub(crate) fn decode_log(account: &Account, log: &[u8], is_repeated: bool) -> Result<TxLog, ApiError> {
     check_log_keys(log).map_err(|f| refusal_of_unread(is_repeated, failure(&f, "")))?;
     let log_bytes = transaction_log::keys(log) * LOG_ENTRY_BYTES;
@@ -101,8 +104,8 @@ pub(crate) fn is_range(operation: &v1::Operation) -> bool {
     operation.item.as_ref().is_some_and(|item| item.range.is_some())
 }
 
-/// Whether a call of `Execute` on plain keys needs more than the core: it lists, or its log is to lose its
-/// writes.
+/// Whether a call of `Execute` on plain keys needs more than one request to the core: it lists a range, which
+/// always comes last, or asks for a log without its writes.
 #[inline]
 pub(crate) fn lists_or_forgets(r: &v1::ExecuteRequest) -> bool {
     r.forgets_writes || r.operations.last().is_some_and(is_range)

@@ -1,7 +1,8 @@
 //! The *safeguards* by which a node's settings keep strangers out, and the check for empty settings.
 //!
 //! A shell turns a missing file or variable into an empty value. Such a value is therefore refused if it
-//! would leave a safeguard off, or leave the node without its ring or its backups.
+//! would leave a safeguard off, or leave the node without its ring or its backups. `Layers::emptied` has the
+//! settings that were given but have no value, each with its flag, variable or line.
 
 use crate::security::TlsMode;
 use crate::{Layers, parse};
@@ -71,6 +72,8 @@ impl Safeguard {
 /// is already running.
 pub fn refuse_empty(layers: &Layers) -> Result<(), Diagnostic> {
     let is_set = |name: &&str| !layers.get(name).0.is_empty();
+    // `missing` lists what the node would lack, each with the settings of which an empty one is then an
+    // error.
     let off = Safeguard::ALL.into_iter().filter(|safeguard| !safeguard.is_on(layers));
     let mut missing: Vec<_> = off.map(|safeguard| (safeguard.description(), safeguard.settings())).collect();
     // The default cookie is public.

@@ -2,7 +2,10 @@
 //!
 //! Fast path: a typical call's whole message arrives in one packet. It is read when the stream is accepted,
 //! submitted to the core directly, and answered when the core replies, without a task or a channel. Large or
-//! compressed messages, other services and anything irregular go to [`Router`] on another runtime.
+//! compressed messages, other services and anything irregular are *relayed* to the slow path: [`Router`], on
+//! another runtime.
+//!
+//! A node that leaves its ring first *drains* its connections: it asks their clients to use another one.
 //!
 //! Invariants:
 //! 1. `h2` holds at most one batch of received frames (`inbound`). Calls are accepted, and bodies copied out
@@ -128,6 +131,8 @@ pub(super) async fn serve(
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending => calls.router.client.accounts.note_turn(context.waker()),
             }
+            // A shutdown begins if draining has reached this connection and applies to it, if the connection
+            // holds unused memory that others lack, or if the listener asks for it.
             if !is_closing {
                 is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();
                 let is_drained = is_expired && (calls.drain_guard.borrow().is_some() || drain.is_exiting());
@@ -138,10 +143,12 @@ pub(super) async fn serve(
                     calls.closing.cancel();
                 }
             }
+            // True means that the shutdown has made a step, for which `h2` has to be polled again.
             if is_closing && liveness.shut_down(&mut connection, &socket, context) {
                 continue;
             }
-            // If reading has paused, the loop goes on with the next batch. Otherwise it waits here.
+            // If reading has paused, the loop goes on with the next batch. Otherwise it waits here, and ends
+            // the connection if `liveness` finds that the client is gone.
             if !socket.next_batch() && !ready!(liveness.poll(&connection, &socket, context)) {
                 return Poll::Ready(Ok(()));
             }
@@ -165,6 +172,8 @@ fn run_ready(tasks: &mut FuturesUnordered<impl Future<Output = ()>>, context: &m
 
 /// The fast path of a request and the index of its protocol; `None` if it must take the slow path.
 fn fast_path_of(router: &Router, request: &Request<RecvStream>) -> Option<(usize, FastPath)> {
+    // Only the router handles these cases: a connection that is over the limit or not accepted, a compressed
+    // message, a ticket that has to be used up, and a request for another ring.
     let is_eligible = router.client.over_limit.is_none()
         && router.client.identity.is_accepted()
         && request.method() == http::Method::POST
@@ -210,6 +219,7 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
         {
             return calls.serve_unary(protocol, call, message);
         }
+        // The call will hold memory while it waits for its message, so its tenant has to be known first.
         calls.router.server.protocols[protocol].identify(&call.request, &call.account);
     }
     if let Err(report) = call.account.hold(Class::Waiters, CALL_OVERHEAD_BYTES) {
@@ -271,12 +281,14 @@ impl Http2Connection {
         server.protocols[protocol].serve_unary(call);
     }
 
+    /// Hands the whole HTTP/2 stream to the protocol.
     fn serve_stream(&self, protocol: usize, Call { request, respond, account }: Call, body: RecvStream) {
         let (body, responder) = (self.buffer(body, &account), self.responder(respond, account));
         let call = FastCall { core: &self.core, request: &request, body, responder };
         self.router.server.protocols[protocol].serve_stream(call);
     }
 
+    /// Serves one HTTP/2 stream that carries many unary calls.
     fn serve_calls(&self, protocol: usize, Call { mut request, respond, account }: Call, body: RecvStream) {
         detach_uri(request.uri_mut());
         let (body, responder) = (self.buffer(body, &account), self.responder(respond, account.clone()));
@@ -300,7 +312,7 @@ impl Http2Connection {
         let _ = respond.send_response(response, true);
     }
 
-    /// Passes a call to the slow path.
+    /// Passes a call to the slow path. `first` is the part of its body that was read already.
     fn relay(&self, call: Call, first: Bytes, rest: RequestStream) {
         let Call { request, respond, account } = call;
         let (_, route) = self.router.find(request.uri().path());

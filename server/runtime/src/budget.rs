@@ -9,6 +9,9 @@
 //! may hold 40 MiB, a tenant 60 MiB and a user 70 MiB. The *reserve* is the memory that data may not use, and
 //! the *margin* is what concurrent calls leave free for the program itself (`docs/design/memory.md`).
 //!
+//! A holder that has very little may exceed its share through a small common *overdraft*. A *forced* grant is
+//! taken whether it fits or not.
+//!
 //! Invariants:
 //! 1. Grants and stored data together stay within `--max-memory`, apart from the overdraft for small holders
 //!    and from what is forced.
@@ -144,8 +147,9 @@ type Holders = [Option<Holder>; 3];
 type Holdings = FxHashMap<Holder, usize>;
 
 impl Holder {
-    /// The most that it may hold, if it has `own` bytes and the others leave `left`. One that holds little
-    /// may add a message as large as the reserve.
+    /// The most that it may hold, if it has `own` bytes and the others leave `left`. The wider the holder,
+    /// the larger its fraction. Two exceptions let one large message through: a connection that holds nothing
+    /// may take all that is left, and any holder with at most an eighth may add as much as the reserve.
     fn share(self, own: usize, left: usize, reserve_bytes: usize) -> usize {
         let share = match self {
             Holder::Connection(..) if own == 0 => left,
@@ -237,8 +241,10 @@ pub struct Budget {
     watch_bytes: AtomicUsize,
     holders: Mutex<Holdings>,
     shortage: Mutex<Shortage>,
+    /// Signals that the core has to discard history.
     trim_wanted: Notify,
     connections: AtomicUsize,
+    /// This and the next field come from measurements; see their setters.
     excess_bytes: AtomicUsize,
     withheld_bytes: AtomicUsize,
     slots: SlotPools,
@@ -398,11 +404,12 @@ impl Budget {
         self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes), true)
     }
 
-    /// The narrowest holder whose share a demand exceeds, with that share. `None` if the demand fits once
-    /// `freed` is gone.
+    /// The narrowest holder whose share a demand exceeds, with that share. `None` if the demand fits. Both
+    /// are computed as if `freed` were gone already, which shows whether making room would help.
     fn exceeded_share(&self, holdings: &Holdings, demand: Demand, freed: Freed) -> Option<(Holder, usize)> {
         let Demand { holders, class, bytes, call_bytes, claim, .. } = demand;
         let held = self.held().saturating_sub(freed.watch_bytes + freed.message_bytes);
+        // What a holder would keep. The freed messages are other calls', so this call's own bytes stay.
         let own = |holder| {
             let own = holdings.get(&holder).copied().unwrap_or(0);
             let own = own.saturating_sub(freed.message_bytes).max(own.min(call_bytes));
@@ -472,6 +479,7 @@ impl Budget {
         Ok(overdrawn)
     }
 
+    /// Returns bytes of a grant. `overdrawn` is that grant's part of the overdraft, which is paid back first.
     fn release(&self, holders: Holders, class: Class, bytes: usize, overdrawn: &mut usize) {
         let all = &mut *self.holders.lock();
         if *overdrawn > 0 {

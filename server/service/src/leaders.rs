@@ -1,4 +1,5 @@
-//! The leader of each partition, for clients that route.
+//! Tells clients the leader of each partition, so that they can send a call straight to it. If one node leads
+//! all partitions, the response also names *readers*: the nodes over which clients should spread their reads.
 
 use crate::Api;
 use crate::error::unexpected;
@@ -22,6 +23,8 @@ impl Api {
         let status = api.node_status().await?;
         let replication_factor = u32::from(status.space.factor());
         let ring = status.ring.map(|ring| ring.to_string()).unwrap_or_default();
+        // Each node is named once in `nodes`, and each partition has an index into that list. An empty name
+        // stands for an unknown leader.
         let (mut nodes, mut indexes) = (Vec::new(), BTreeMap::new());
         let index_of = |leader: Option<NodeId>| {
             *indexes.entry(leader).or_insert_with(|| {
@@ -35,7 +38,8 @@ impl Api {
     }
 }
 
-/// The nodes that should share the reads, because one of them would otherwise get all calls.
+/// The members of all partitions, if one node leads them all and would otherwise get every call. It is empty
+/// unless all members are near this node and fit to lead (`has_equal_members`).
 fn readers(partitions: &[PartitionView]) -> BTreeSet<NodeId> {
     let Some(leader) = partitions.first().and_then(|view| view.leader) else { return BTreeSet::new() };
     if !partitions.iter().all(|view| view.leader == Some(leader) && view.has_equal_members) {

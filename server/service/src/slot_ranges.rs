@@ -13,7 +13,7 @@ pub struct SlotRange {
     pub slot: Slot,
     /// The partitions.
     pub partitions: RangeInclusive<PartitionId>,
-    /// The offsets within the slot.
+    /// The part of the hashed key space that those partitions cover.
     pub extent: Extent,
     /// The node that holds these replicas, if any.
     pub owner: Option<NodeRef>,
@@ -21,12 +21,17 @@ pub struct SlotRange {
     pub is_live: bool,
 }
 
-/// Fills `slots` with a partition's members, each given with whether it is live. A client that counts the
-/// live slots then finds a majority exactly if the partition has one. For example, 3 live and 2 dead members
-/// fill 3 slots with live ones, and 2 live and 3 dead members fill them with dead ones.
+/// Replaces a partition's members, each given with whether it is live, by exactly `slots` of them. This is
+/// for a ring whose number of replicas has changed, because the API keeps the original number of slots.
+///
+/// A client that counts the live slots then finds a majority exactly if the partition has one. For example, 3
+/// live and 2 dead members fill 3 slots with live ones, and 2 live and 3 dead members fill them with dead
+/// ones.
 pub fn fit(members: &mut Vec<(NodeRef, bool)>, slots: usize) {
     let distinct: BTreeSet<&(NodeRef, bool)> = members.iter().collect();
     let has_quorum = 2 * distinct.iter().filter(|(_, is_live)| *is_live).count() > distinct.len();
+    // The typical members are the live ones if there is a quorum, and otherwise the dead ones. The others get
+    // only slots that are left over, and fewer than half. Typical members are repeated to fill the rest.
     let (typical, others): (Vec<_>, Vec<_>) =
         members.iter().copied().partition(|(_, is_live)| *is_live == has_quorum);
     let shown_others = others.len().min(slots.saturating_sub(typical.len())).min((slots - 1) / 2);

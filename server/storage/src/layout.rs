@@ -1,4 +1,8 @@
-//! Operations on the entries of a data directory.
+//! Lists, creates, renames and syncs the entries of a data directory.
+//!
+//! The directory holds the WAL, here called the *log*, in numbered files, its *segments*, and the file
+//! `identity`. `names` explains the other entries. Some are folders that exist only while a log is being set
+//! aside, or replaced by one that an offline recovery has written.
 
 use crate::disk::{Access, Disk};
 use crate::error::{Error, IoContext};
@@ -32,8 +36,9 @@ impl Listing {
         self.0.iter().filter(|name| name.to_string_lossy().starts_with(SET_ASIDE_PREFIX)).count()
     }
 
-    /// All entries except the system's, the lock, the safeguards, and the folders of set-aside and recovered
-    /// logs.
+    /// The entries that belong to the current log, or to another program. That leaves out those of the file
+    /// system, the lock, the files that record the node's security settings (its *safeguards*), and the
+    /// folders of set-aside and recovered logs.
     pub(crate) fn contents(&self) -> impl Iterator<Item = &OsString> {
         let own = [LOCK, SET_ASIDE_PENDING, RECOVERED_PENDING, RECOVERED_COMPLETE, RECOVERED_MOVING];
         self.0.iter().filter(move |name| {
@@ -52,6 +57,7 @@ impl Listing {
         if self.has(SET_ASIDE_PENDING) || self.has(RECOVERED_MOVING) || !self.segments().is_empty() {
             return None;
         }
+        // A node may have left these temporary files before it had a segment.
         let files = [IDENTITY_PENDING, SPARE_SEGMENT, NEXT_SEGMENT];
         self.contents().find(|name| !files.iter().any(|file| name == file))
     }

@@ -1,6 +1,9 @@
 //! Deregisters instances whose check has been critical for longer than they asked for, and hosts that stay
 //! dead.
 //!
+//! The checks are divided between the nodes that run checks, the *runners* (`assignment`). Each runner keeps
+//! the times of its own checks, only in memory. A check's *owner* is the instance or host that it belongs to.
+//!
 //! Invariant: nothing is deregistered early. The time starts again when the check moves to another runner,
 //! and after an outage. It does not count while a recovery of the check could not be seen or written.
 
@@ -21,7 +24,8 @@ const BATCH_MAX: usize = 128;
 
 struct CriticalSince {
     at: Instant,
-    /// The revision that created the check, or that of its last recovery.
+    /// The revision that created the check, or that of its last recovery. If it changes, the check was
+    /// healthy or replaced between two observations, so its time starts again.
     revision: u64,
     deregister_after_s: u64,
 }
@@ -30,8 +34,10 @@ struct CriticalSince {
 pub(crate) struct Reaper(BTreeMap<Id, CriticalSince>);
 
 impl Reaper {
-    /// Notes which of this runner's checks are critical, and since when. The checks of a dead host's
-    /// instances do not count, because nothing runs them.
+    /// Notes which of this runner's checks are critical, and since when. Only a check with a time for
+    /// deregistration counts, and only if it is a host's own health or belongs to an instance. Two kinds are
+    /// left out because nothing runs them: those of a dead host's instances, and *stranded* ones, which call
+    /// the loopback address of a machine whose runner is gone.
     pub(crate) fn observe(&mut self, registry: &Registry, assignment: &Assignment<'_>) {
         let before = core::mem::take(&mut self.0);
         for (id, check) in registry.checks.iter() {
@@ -56,7 +62,8 @@ impl Reaper {
         }
     }
 
-    /// Deregisters what is due in the registry that was last observed. An owner with an empty ID is a host.
+    /// Deregisters what is due in the registry that was last observed. An owner with an empty `local` ID is a
+    /// host, which is removed only if the ring's autopilot settings allow it.
     pub(crate) async fn reap(&mut self, registry: &Registry, api: &Api) {
         let collections = api.collections();
         let removes_hosts = api
@@ -81,6 +88,7 @@ impl Reaper {
             } else {
                 plan.remove_service(&id);
             }
+            // After a conflict or an error the check is still due, so the next round tries again.
             if plan.commit(collections).await == Ok(true) {
                 info!(
                     node = id.node,

@@ -1,4 +1,9 @@
-//! Runs the transport on a thread of its own, which serves no client, so no client's load delays it.
+//! Runs the *transport*, which does the IO of the links to peers, on a thread of its own. That thread serves
+//! no client, so no client's load delays it.
+//!
+//! The event loop *stages* its messages one by one, and a *flush* passes them to the thread as a batch. The
+//! channels have no bounds. Instead, `Peers::from_core` and `Peers::to_core` count the bytes in each
+//! direction, and a receiver is *behind* while its count is high.
 //!
 //! Invariants:
 //! 1. Messages and changes of the ring id take effect in the order in which the core issued them. Inputs
@@ -124,6 +129,8 @@ fn input_bytes(input: &PeerInput) -> usize {
     }
 }
 
+/// The thread's main function. It accepts peers and sends the loop's messages, until the loop's end is
+/// dropped.
 async fn run(
     listener: TcpListener,
     peers: Arc<Peers>,
@@ -144,6 +151,7 @@ async fn run(
                     messages
                         .into_iter()
                         .for_each(|(to, message, trace)| transport.stage_traced(to, message, trace));
+                    // The links now count these messages, so the batch no longer counts as one.
                     peers.replace_waiting(1, 0);
                     peers.from_core.release(memory_bytes);
                 }

@@ -1,5 +1,9 @@
 //! Produces the file of a full backup: of the ring, of its partitions that have a quorum, or of one
 //! collection.
+//!
+//! The core takes a cut and pins it. This module then asks for the pinned entries page by page, encodes them,
+//! and streams the bytes to the reader. The file's header also has the *ring's records*: its users and
+//! settings.
 
 use super::cut::{PinnedCut, expiry_times};
 use super::stream::{BackupStream, Sender};
@@ -24,6 +28,8 @@ impl Api {
     /// Like [`Api::take_backup`], but it leaves out the partitions that have no quorum. The file's header
     /// names them.
     pub async fn take_partial_backup(&self) -> Result<BackupStream, ApiError> {
+        // The permission is checked first, here and below, so that no other step answers a caller who lacks
+        // it.
         self.authorize_step(BackupRequest::Begin)?;
         self.start_backup(BackupRequest::BeginPartial { skipped: self.lost_partitions().await? }).await
     }
@@ -64,6 +70,7 @@ impl Api {
             let status = node.node_status().await?;
             let ring_records = match collection {
                 Some(name) => node.index_records_for_backup(name).await,
+                // With partitions missing, this node's own copy of the records has to do.
                 None => node.ring_records_for_backup(!missing.is_empty()).await?,
             };
             let header = Header {
@@ -77,6 +84,7 @@ impl Api {
         to.while_read(send_all).await
     }
 
+    /// Sends the header and all pages of a cut. `collection` is set for the backup of one collection.
     async fn send_file(
         &self,
         mut cut: PinnedCut,
@@ -88,8 +96,8 @@ impl Api {
         let (backup, bytes) = (cut.backup, header.ring_records.len());
         let mut writer =
             offload::convert_if_large(self.account(), bytes, move || Writer::new(&header, format)).await;
-        // `Next` names no collection, so it needs access to all keys. The caller's access to one collection
-        // is checked below.
+        // `Next` names no collection, so it needs access to all keys, and the node sends it in its own name.
+        // The caller's access to the collection is checked below, again for each page.
         let handle =
             collection.map_or_else(|| self.handle.clone(), |_| self.handle.on_behalf_of(Caller::default()));
         let next = || handle.submit(Request::Backup(Box::new(BackupRequest::Next { backup })));
@@ -112,6 +120,7 @@ impl Api {
             });
             writer = written.await.map_err(|e| e.diagnose("the backup"))?;
         }
+        // The core has ended the backup with its last page, so dropping `cut` need not do that.
         cut.is_read = true;
         let entries = writer.counts().total();
         to.send(writer.finish(), entries, cut.entries_estimate).await

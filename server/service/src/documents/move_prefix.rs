@@ -103,7 +103,8 @@ impl Api {
         let (task, began) = (PrefixMove { api: self, collection, from, to, in_parts }, Instant::now());
         let _slot =
             self.collections().enter(Work::LargeRange, collection).await.map_err(|e| task.failed(e))?;
-        // A retry sends both to the leader, in order to get a turn that lasts long enough.
+        // A retry tells the leader its number of conflicts and the duration of its last run, in order to get
+        // a turn that lasts long enough.
         let (mut conflicts, mut pace) = (0, Pace::default());
         loop {
             let attempted = Instant::now();
@@ -126,6 +127,8 @@ impl PrefixMove<'_> {
         collection_error(self.collection, error)
     }
 
+    /// One run of the move: gets a point for the commit, reads and renames the keys, checks that the new
+    /// names are free, and commits.
     async fn attempt(&self, conflicts: u32, pace: Pace) -> Result<v1::MovePrefixResponse, ApiError> {
         // A retry keeps other writers out of both prefixes.
         let reserved_prefixes = [self.from, self.to].map(|prefix| Key::new(prefix.as_bytes())).into();
@@ -133,6 +136,7 @@ impl PrefixMove<'_> {
             conflicts,
             pace,
             reserved_prefixes,
+            // `true` says that the name is that of a collection, and not a plain key.
             ..PointRequest::new(self.collection.clone(), true)
         };
         let (point, _) = self.api.commit_point(None, request).await?;
@@ -150,6 +154,7 @@ impl PrefixMove<'_> {
             has_more = true;
         }
         let ((source, target), moved) = (self.spans(&puts), to_u64(puts.len()));
+        // The source must be unchanged since `revision`. The target must only have no keys.
         let guard = |span, keys, revision| Guard::Range(Box::new(RangeGuard { span, keys, revision }));
         // The puts come first, because the check for overlapping writes is slower if they follow a deletion.
         let deletion = Op::Delete { span: source.clone(), include_previous: false };
@@ -203,6 +208,7 @@ impl PrefixMove<'_> {
         }
     }
 
+    /// Adds the put of a key's new name, if it fits the limits and neither name belongs to a lock.
     fn rename(&self, item: CollectionItem, renamed: &mut Renamed) -> Result<(), ApiError> {
         let name = item.key.as_bytes().get(self.from.len()..).unwrap_or_default();
         let value_bytes = item.value.as_ref().map_or(0, |value| value.as_bytes().len());
@@ -210,6 +216,7 @@ impl PrefixMove<'_> {
         let keys = renamed.puts.len() + 1;
         self.check_size(keys, renamed.wire_bytes)?;
         let memory_bytes = COPIES * (renamed.wire_bytes + size_of::<Op>() * keys);
+        // The budget does not count a grant of up to `free_bytes`, so a small move never asks it.
         if memory_bytes > renamed.memory.bytes().max(Class::Requests.free_bytes()) {
             renamed.memory.resize(memory_bytes + memory_bytes.min(MEMORY_STEP_BYTES))?;
         }

@@ -1,8 +1,11 @@
-//! Chooses where a call runs.
+//! Chooses on which thread a call from an Erlang client is parsed and executed.
+//!
+//! A *frame* is one message of the client. It starts with an *envelope*, which says where the result goes,
+//! and the call follows at an offset. A `Responder` builds the frame with the result.
 //!
 //! A read or an unconditional write of one key is one request to the core, and is answered from the core's
-//! callback. Any other call is a future, which starts on the connection's thread and moves away if it is
-//! expensive.
+//! callback. Any other call is a future, which starts on the connection's thread. `offload::charge` moves it
+//! to another thread once the bytes that it has charged are many.
 
 use super::Connection;
 use super::outbox::PendingCall;
@@ -41,6 +44,7 @@ impl Connection {
         }
         let limits = CallLimits { inflated_bytes_max: INLINE_PARSE_BYTES_MAX, ..self.server.limits() };
         let call = Call::parse(&pending.account, &frame[offset..], limits);
+        // A call that the caller may not make takes the general way below, which reports the refusal.
         if let Ok(Call::Keys(KeyCall::Single { key, operation, encoding, shape })) = &call
             && let Some(request) = direct_request(key, operation)
             && self.server.caller().is_ok_and(|caller| pending.account.assign_to(caller).may_submit(&request))
@@ -107,7 +111,7 @@ impl Connection {
     fn parse_elsewhere(&self, pending: PendingCall, responder: Responder, frame: Vec<u8>, offset: usize) {
         let (server, name) = (Arc::clone(&self.server), Arc::clone(&self.node.name));
         self.spawn(pending, |account| async move {
-            // A short frame may decompress to any size.
+            // A short frame may decompress to any size, so enough is charged to move the call in any case.
             offload::charge(LARGE_BYTES).await;
             let call = Call::parse(&account, &frame[offset..], server.limits());
             drop(frame);

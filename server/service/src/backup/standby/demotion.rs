@@ -1,8 +1,15 @@
-//! Closes a ring for good, saves its last writes and marks that end. It also undoes that.
+//! Demotes a ring: closes it to clients and saves its last writes, so that a standby can take over. It also
+//! undoes that.
 //!
-//! The steps are those of `DemotionStep`. In the first, each partition logs a *fence*, after which it applies
-//! no client's write. Each step is recorded before the next begins, so any node can finish a demotion that
-//! was interrupted. A ring is *replaced* if another has begun a later tenure (`destination::line`).
+//! The current step is in the `StandbyRecord` of the ring's own collection. Each step is recorded before the
+//! next begins, so any node can finish a demotion that was interrupted.
+//!
+//! - `Closing`: each partition logs a *fence*, after which it applies no client's write.
+//! - `Saving`: the last backup is taken.
+//! - `Marking`: an empty file in the destination *marks* the end of the ring's tenure. `Done` follows.
+//!
+//! A ring is *replaced* if another, its *successor*, has begun a later tenure (`destination::line`). It then
+//! waits in the step `Replaced` after `Closing`, until an operator demotes it.
 //!
 //! Invariants:
 //! 1. The last backup begins after every partition has logged its fence, so it has every acknowledged write.
@@ -34,7 +41,7 @@ use tracing::{debug, info, warn};
 
 /// Another node goes on with a demotion whose record has not changed for this long.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(3);
-/// A step is repeated if another node has changed a record first.
+/// Bounds the loops over steps. A step is repeated if another node has changed a record first.
 const STEPS_MAX: u32 = 40;
 
 fn refusal(cause: impl Into<String>, fix: &str) -> Diagnostic {
@@ -99,6 +106,7 @@ impl Api {
         let work = async move {
             if asked.undo { node.undo_demotion(&asked.instead_of).await } else { node.run_demotion().await }
         };
+        // The work may take longer than one call. It goes on while the client keeps repeating its call.
         let (errand, patience) =
             (&self.administration.standby.demotion, self.info.settings.core.operation_deadline);
         Ok(errand.attend("demotion", request, patience, work).await?)
@@ -109,11 +117,14 @@ impl Api {
         self.for_call(runtime::budget::Account::of_node(&self.info.budget), Caller::default())
     }
 
+    /// Begins a demotion or continues the recorded one, until it is done. The response's `point` is the file
+    /// with the last writes, and `is_unchanged` says that nothing was left to do.
     async fn run_demotion(&self) -> Result<v1::DemoteResponse, Diagnostic> {
         let (mut is_unchanged, mut is_prepared, mut worker) = (true, false, Worker::default());
         let settings = self.info.settings.backup.as_ref();
         for _ in 0..STEPS_MAX {
             let (record, read) = StandbyRecord::sync(self).await?;
+            // The ring is a standby already.
             if record.as_ref().is_some_and(StandbyRecord::is_following) {
                 return Ok(v1::DemoteResponse { is_unchanged, point: String::new() });
             }
@@ -169,6 +180,7 @@ impl Api {
 
     async fn check_demotable(&self, record: Option<&StandbyRecord>) -> Result<(), Diagnostic> {
         let status = self.node_status().await.map_err(diagnostic)?;
+        // A ring with a record is open once its promotion is done, and any other unless it awaits a restore.
         if record.map_or(status.availability.awaits_restore, |record| record.promotion != Promotion::Done) {
             return Err(refusal("it is not open yet", "'kvnode status' shows what it is waiting for"));
         } else if !status.durability.feature_level.has(Capability::Demotion) {
@@ -194,13 +206,15 @@ impl Api {
         }
         let record =
             record.unwrap_or(StandbyRecord { promotion: Promotion::Done, ..StandbyRecord::default() });
+        // The demotion's stage is above that of the record and of every partition.
         let stage = states.iter().map(RestoreState::stage).fold(record.stage, u64::max).saturating_add(1);
         let successor = successor.map(|tenure| tenure.to_string());
         let demotion = Some(Demotion { step: DemotionStep::Closing, file: String::new(), successor });
         StandbyRecord { stage, demotion, ..record }.replace(self, read, Vec::new()).await.map(drop)
     }
 
-    /// `instead_of` names the successor that the operator gives up.
+    /// Opens a demoted ring again, in a new tenure. If the ring has a successor, `instead_of` must name it,
+    /// as the ring that the operator gives up.
     async fn undo_demotion(&self, instead_of: &str) -> Result<v1::DemoteResponse, Diagnostic> {
         let (mut is_unchanged, mut worker) = (true, Worker::default());
         for _ in 0..STEPS_MAX {
