@@ -160,9 +160,6 @@ impl<'a> Reader<'a> {
             // etcd's API names no collection, so the same page is read there to see whether it serves this
             // one.
             let raw = self.etcd_range(from, page.revision).await?;
-            let is_same = |(kv, item): (&KeyValue, &client::Item)| {
-                String::from_utf8_lossy(&kv.key) == item.key && kv.mod_revision.unsigned_abs() == item.changed
-            };
             if raw.kvs.is_empty() || !raw.kvs.iter().zip(&page.items).all(is_same) {
                 return Ok(None);
             }
@@ -219,6 +216,39 @@ impl<'a> Reader<'a> {
 
 fn is_too_large(e: &Error) -> bool {
     e.detail().is_some_and(|d| d.status == Code::ResourceExhausted)
+}
+
+/// Whether etcd's API, which names no collection, shows the same as this one: the revision, the number of
+/// keys, and the first keys. Unlike the probe of a `Writer`, this writes nothing, but it may not tell two
+/// empty collections apart.
+pub(crate) async fn is_shown_by_etcd(client: &Client, name: &str) -> Result<bool, Error> {
+    let collection = client.collection(name);
+    let earlier_revision = collection.range(Range::of(Span::key("\0")).count_only()).await?.revision;
+    let request = RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        limit: FIRST_PAGE_KEYS.cast_signed(),
+        keys_only: true,
+        ..RangeRequest::default()
+    };
+    let raw = client.etcd_range(request).await?;
+    let revision = raw.header.map_or(0, |h| h.revision.unsigned_abs());
+    if revision < earlier_revision {
+        return Ok(false);
+    }
+    // etcd's API has no empty key.
+    let all = || Range::of(Span::from_to("\0", "")).at(revision);
+    let count = match collection.range(all().count_only()).await {
+        Err(e) if e.detail().is_some_and(|d| d.code == errors::REVISION_FUTURE.code) => return Ok(false),
+        counted => counted?.count,
+    };
+    let first = collection.range(all().keys_only().limit(FIRST_PAGE_KEYS)).await?.items;
+    Ok(count == raw.count.unsigned_abs() && raw.kvs.iter().zip(&first).all(is_same))
+}
+
+/// Whether etcd's API and `kvnode.v1` show the same version of the same key.
+fn is_same((kv, item): (&KeyValue, &client::Item)) -> bool {
+    String::from_utf8_lossy(&kv.key) == item.key && kv.mod_revision.unsigned_abs() == item.changed
 }
 
 /// Binary keys in a collection that etcd's API does not reach.

@@ -31,6 +31,8 @@ mod saved_flags;
 use crate::backups::source::BackupSource;
 use crate::backups::stored::BackupChoice;
 use crate::backups::ttls::{TtlChoice, now_ms, report_expired};
+use crate::bulk::reader::{is_shown_by_etcd, not_served_to_etcd};
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::left_behind;
 use crate::options::ClientOptions;
@@ -202,6 +204,8 @@ struct Checked {
     unmatched: Vec<String>,
     /// What the backup proves about absent keys. It is set only with `--delete`.
     coverage: Option<Coverage>,
+    /// The collections that are to get a key that is not UTF-8.
+    with_binary_keys: BTreeSet<String>,
 }
 
 /// Names those of a backup's indexes that the ring is not known to have.
@@ -218,6 +222,12 @@ impl Import {
     /// Checks the file, asks before it overwrites on a terminal, and then writes the records.
     pub(super) async fn run(mut self, target: &ClientOptions, format: Format) -> Result<Output, Diagnostic> {
         let (mut input, mut checked) = self.open_checked(target)?;
+        // Binary keys are read through etcd's API, so they could be compared with another collection's.
+        for name in &checked.with_binary_keys {
+            if !is_shown_by_etcd(&target.connect().await?, name).await.map_err(diagnose)? {
+                return Err(not_served_to_etcd(name));
+            }
+        }
         if let Some(coverage) = checked.coverage.take() {
             return Reset { import: &self, target, checked, coverage }.run(input, format).await;
         }
@@ -354,12 +364,15 @@ impl Import {
         }
         let consul = self.collection.as_deref().filter(|_| self.keep_flags).unwrap_or("consul");
         let (mut flagged, mut flags) = (0, SavedFlags::new(consul, is_backup));
-        let mut matched = BTreeSet::new();
+        let (mut matched, mut with_binary_keys) = (BTreeSet::new(), BTreeSet::new());
         while let Some((line, record)) = self.read(&mut reader).map_err(refused)? {
             matched.extend(self.prefixes().find(&record.key));
             flagged += u64::from(record.flags.is_some_and(|flags| flags != 0));
             flags.collect(&record);
             duplicates.add(line, &record).map_err(no_space)?;
+            if str::from_utf8(&record.key).is_err() {
+                with_binary_keys.extend(record.collection);
+            }
         }
         // `is_open` means that the file has the start of an export, but not its end.
         if matches!(&reader, Records::Text(text, _) if text.bounds().is_open()) && !self.partial {
@@ -398,6 +411,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                     expired,
                     unmatched,
                     coverage,
+                    with_binary_keys,
                 })
             }
         }

@@ -1,8 +1,8 @@
 //! `kvnode import --delete`.
 
 use super::site::{Site, numbers};
-use super::{HOUR, run};
-use crate::common::launch::Requests;
+use super::{HOUR, connect, run};
+use crate::common::launch::{self, Requests};
 use client::{Condition, Edit, Ttl, Value};
 use proto::etcd::etcdserverpb::request_op::Request;
 use proto::etcd::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -166,6 +166,33 @@ async fn leases_are_left_alone_ttls_return_and_binary_keys_are_deleted() {
     site.expect(import, 0, "overwrote 1");
     let restored = kv.keys(None).describe("expiring").await.unwrap().unwrap();
     assert_matches!(restored.ttl, Ttl::Remaining(left) if left > HOUR / 2, "{restored:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn binary_keys_are_refused_for_another_collection_than_that_of_etcd() {
+    let site = Site::new().await;
+    let other = launch::node_with(&["--etcd-collection", "copy"]);
+    for kv in [site.kv.clone(), connect(&other).await] {
+        let binary = PutRequest { key: vec![0xff].into(), ..PutRequest::default() };
+        let success = vec![RequestOp { request: Some(Request::RequestPut(binary)) }];
+        kv.etcd_txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+    }
+    site.change(Some("etcd"), 1, &["text"], &[]).await;
+    site.expect("export @etcd.jsonl --collection etcd", 0, "");
+    let path = site.folder.path("copy.backup").display().to_string();
+    assert_eq!(run(&other, &["backup", &path, "--collection", "copy"], b"").code, 0);
+    // The second time, both collections have two keys.
+    for keys in [&[][..], &["a", "b"]] {
+        site.change(Some("copy"), 1, keys, &[]).await;
+        let before = site.state(Some("copy")).await;
+        for source in ["@etcd.jsonl", "@copy.backup --delete --yes"] {
+            for flags in ["", "--dry-run"] {
+                site.expect(&format!("import {source} --collection copy {flags}"), 2, "not UTF-8");
+            }
+        }
+        assert_eq!(site.state(Some("copy")).await, before);
+    }
+    site.expect("import @etcd.jsonl --dry-run", 0, "leave 2 unchanged");
 }
 
 #[tokio::test(flavor = "multi_thread")]
