@@ -961,6 +961,16 @@ mod tests {
             let fix = u.authorize(Permission::Write(key)).unwrap_err().fix;
             assert!(fix.contains("'kvnode user grant u --write PREFIX'"), "{fix}");
         }
+        let before = |end: &[u8]| store::collection::RangeEnd::Before(Key::new(end));
+        for (from, until, flags) in [
+            (&b"a"[..], before(b"\xff"), "--read a --until END'"),
+            (&b"a\0"[..], before(b"m"), "--read KEY --until m'"),
+            (&b"\0"[..], store::collection::RangeEnd::Unbounded, "--read \"\"'"),
+        ] {
+            let (name, range) = (Key::new(b"c"), KeyRange { from: Key::new(from), until });
+            let fix = u.authorize(Permission::ReadIn(&name, Scope::Range(&range))).unwrap_err().fix;
+            assert!(fix.contains(flags), "{fix}");
+        }
     }
 
     #[test]

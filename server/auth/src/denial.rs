@@ -20,24 +20,23 @@ const SUGGESTED_BYTES_MAX: usize = 120;
 /// The text for a suggested command. What cannot be typed becomes a placeholder, because a shortened prefix
 /// would allow more.
 fn suggested(bytes: &[u8], placeholder: &str) -> String {
-    typed(bytes).unwrap_or(placeholder).to_owned()
-}
-
-/// The bytes as text, if they can be typed into a command.
-fn typed(bytes: &[u8]) -> Option<&str> {
-    core::str::from_utf8(bytes).ok().filter(|t| t.len() <= SUGGESTED_BYTES_MAX && !t.contains('\0'))
+    let typed =
+        core::str::from_utf8(bytes).ok().filter(|t| t.len() <= SUGGESTED_BYTES_MAX && !t.contains('\0'));
+    typed.unwrap_or(placeholder).to_owned()
 }
 
 /// The permission for exactly this range, if no prefix but the empty one covers it.
 fn range_without_prefix(range: &KeyRange, access: Access) -> Option<RangePermission> {
+    // etcd's clients write the start of all keys as one NUL.
+    let from: &[u8] = if range.from.as_bytes() == b"\0" { &[] } else { range.from.as_bytes() };
     let until = match &range.until {
-        RangeEnd::Before(end) => typed(end.as_bytes())?,
-        RangeEnd::Unbounded if !range.from.as_bytes().is_empty() => "",
+        RangeEnd::Before(end) => suggested(end.as_bytes(), "END"),
+        RangeEnd::Unbounded if !from.is_empty() => String::new(),
         RangeEnd::Unbounded | RangeEnd::SingleKey => return None,
     };
-    let (key, write) = (typed(range.from.as_bytes())?.to_owned(), access == Access::Write);
+    let (key, write) = (suggested(from, "KEY"), access == Access::Write);
     let has_no_prefix = !range.is_empty() && Scope::Range(range).common_prefix().is_empty();
-    has_no_prefix.then(|| RangePermission { key, until: Some(until.to_owned()), write })
+    has_no_prefix.then_some(RangePermission { key, until: Some(until), write })
 }
 
 fn grant_in(collection: &Key, access: Access, scope: Scope<'_>) -> Grant {
