@@ -2,6 +2,7 @@
 
 use config::env_value;
 use http::Uri;
+use rustls_native_certs::CertificateResult;
 use rusty_s3::{Bucket, Credentials, UrlStyle};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -68,6 +69,15 @@ pub(super) fn read_text(path: &str) -> Result<String, String> {
     text.map_err(|cause| format!("{path} cannot be read: {cause}"))
 }
 
+/// Refuses half an access key. Going on to the next source of keys would act as another identity.
+pub(super) fn check_key_variables(env: &Env) -> Result<(), &'static str> {
+    match (env_value(env, "AWS_ACCESS_KEY_ID"), env_value(env, "AWS_SECRET_ACCESS_KEY")) {
+        (Some(_), None) => Err("AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY"),
+        (None, Some(_)) => Err("AWS_SECRET_ACCESS_KEY is set without AWS_ACCESS_KEY_ID"),
+        (Some(_), Some(_)) | (None, None) => Ok(()),
+    }
+}
+
 pub(super) fn access_key(env: &Env) -> Result<Credentials, String> {
     if let Some(key) = key_from(|name| env_value(env, name)) {
         return Ok(key);
@@ -106,7 +116,19 @@ pub(super) fn trust(env: &Env) -> Result<tls::Credentials, String> {
         let files = tls::Files { ca: Some(path.into()), ..tls::Files::default() };
         return files.load().map_err(|e| format!("AWS_CA_BUNDLE: {e}"));
     }
-    let of_system = Some(rustls_native_certs::load_native_certs().certs).filter(|all| !all.is_empty());
+    trust_system(env, rustls_native_certs::load_native_certs())
+}
+
+/// Trusts the CAs that were loaded from the system. Mozilla's never replace those that a variable names.
+pub(super) fn trust_system(env: &Env, loaded: CertificateResult) -> Result<tls::Credentials, String> {
+    let variable = ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().find(|name| env_value(env, name).is_some());
+    if loaded.certs.is_empty()
+        && let Some(variable) = variable
+    {
+        let cause = loaded.errors.first().map(|e| format!(": {e}")).unwrap_or_default();
+        return Err(format!("{variable} names no certificate{cause}"));
+    }
+    let of_system = Some(loaded.certs).filter(|all| !all.is_empty());
     let roots = of_system.unwrap_or_else(|| webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec());
     tls::Credentials::anonymous(None, roots).map_err(|e| e.to_string())
 }

@@ -138,6 +138,7 @@ impl S3Client {
             |cause: String| unusable("use", &location, cause, "correct the AWS variables of this process");
         let bucket = account::bucket(bucket, env).map_err(invalid)?;
         let server = Server::new(bucket.base_url().as_str(), env).map_err(invalid)?;
+        account::check_key_variables(env).map_err(|cause| invalid(cause.to_owned()))?;
         let access_key = match account::access_key(env) {
             Ok(key) => AccessKey::Fixed(key),
             Err(missing) => {

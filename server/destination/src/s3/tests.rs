@@ -532,4 +532,22 @@ fn the_variables_select_the_url_and_the_key() {
         Ok(rusty_s3::Credentials::new("b", "c="))
     );
     assert!(account::access_key(&env(&[path])).unwrap_err().contains("[default]"));
+
+    let (url, _) = server(Vec::new());
+    for half in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] {
+        let variables = [path, ("AWS_PROFILE", "ring"), ("AWS_ENDPOINT_URL", url.as_str()), (half, "x")];
+        let refused = S3::new("b", "", &env(&variables)).err().unwrap();
+        assert!(refused.cause.contains(&format!("{half} is set without")), "{refused}");
+    }
+}
+
+#[test]
+fn the_cas_of_mozilla_do_not_replace_a_named_file_that_is_missing() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("mistyped.pem");
+    let loaded = rustls_native_certs::load_certs_from_paths(Some(path.as_path()), None);
+    let named = env(&[("SSL_CERT_FILE", path.to_str().unwrap())]);
+    let cause = account::trust_system(&named, loaded).err().unwrap();
+    assert!(cause.contains("SSL_CERT_FILE") && cause.contains("mistyped.pem"), "{cause}");
+    assert!(account::trust_system(&env(&[]), rustls_native_certs::CertificateResult::default()).is_ok());
 }
