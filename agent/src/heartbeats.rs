@@ -131,7 +131,9 @@ fn note_outcome(host: &Host, reply: &Result<(), Error>) {
     // Containers are not registered while this is `None`. They need not wait for more than the first
     // heartbeat.
     if host.is_in_service().borrow().is_none() {
-        host.set_in_service(true);
+        // The state directory may have the host in maintenance.
+        let is_out_of_service = host.registrations.lock().registry.is_out_of_service();
+        host.set_in_service(!is_out_of_service);
     }
     // The ring is new if the agent's client now talks to another ring than the last records came from. A new
     // ring cannot answer for the host before it has accepted a heartbeat, so its refusal counts as an outage.
@@ -168,4 +170,44 @@ fn kind_of_failure<T>(result: &Result<T, Error>) -> Option<String> {
     let error = result.as_ref().err()?;
     let answer = error.detail().filter(|_| !matches!(error, Error::Unknown(_)));
     Some(answer.map(|detail| detail.message.clone()).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::HostSettings;
+    use crate::scripts::Scripts;
+    use bytes::Bytes;
+    use client::Client;
+    use consul::at_agent::request::HostRequest;
+    use http::{HeaderValue, Request};
+    use runtime::budget::Account;
+
+    #[tokio::test]
+    async fn a_failed_first_heartbeat_puts_the_host_in_service_unless_it_is_in_maintenance() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client::builder([silent.local_addr().unwrap().to_string()]).connect_lazily().unwrap();
+        for is_in_maintenance in [false, true] {
+            let settings = HostSettings {
+                ca_file: None,
+                scripts: Scripts::default(),
+                state_dir: None,
+                memory_bytes: 256 << 20,
+                request_bytes_max: 512 << 10,
+                timeout: Duration::from_secs(1),
+                log: |_, _| {},
+            };
+            let host = Host::new(HeaderValue::from_static("host"), client.clone(), client.clone(), settings);
+            if is_in_maintenance {
+                let request = Request::put("/v1/agent/maintenance?enable=true").body(Bytes::new()).unwrap();
+                let Some(HostRequest::Write(write)) = HostRequest::decode(&request, &Account::default())
+                else {
+                    panic!("it is no write");
+                };
+                host.registrations.lock().record(&write, "");
+            }
+            note_outcome(&host, &Err(Error::CannotConnect { tried: Vec::new() }));
+            assert_eq!(*host.is_in_service().borrow(), Some(!is_in_maintenance));
+        }
+    }
 }
