@@ -12,9 +12,9 @@ use telemetry::recent::{ActivityReport, Name, Shown};
 /// is long or not UTF-8 (`Shown::Prefix`), which needs a permission for everything that begins so.
 fn may_see(caller: &Caller, name: Name<'_>) -> bool {
     let may_read_in = |collection: Shown<'_>, scope: Scope<'_>| {
-        // A permission for the plain keys with some prefix also covers all collections whose names have that
-        // prefix. Any other permission names one collection, and so needs the whole name.
-        caller.may_see_key(collection.start())
+        // Of the prefixes of plain keys, only the empty one covers collections. Any other permission is
+        // checked with the collection's whole name.
+        caller.may_see_key(b"")
             || matches!(collection, Shown::Whole(name) if caller.may(Permission::ReadIn(&Key::new(name.as_bytes()), scope)))
     };
     match name {

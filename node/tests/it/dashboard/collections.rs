@@ -91,7 +91,8 @@ fn every_node_shows_the_keys_of_a_collection_by_the_permissions_inside_it() {
     let (root, inside, plain) = (
         format!("Bearer {ROOT_TOKEN}"),
         add("inside --collection jobs --read own/"),
-        add("plain --read own/"),
+        // `job` is a prefix of the collection's name, but covers only plain keys.
+        add("plain --read own/ --read job"),
     );
     let [root, inside, plain] = [&root, &inside, &plain].map(|bearer| [("authorization", bearer.as_str())]);
     let writer = Page(&nodes[0], &root);
