@@ -1,8 +1,10 @@
 //! What callers have registered through this agent, and how far the ring has it (`docs/design/registry.md`).
 //! It has no IO.
 //!
-//! An *entry* is a caller's last write of one instance, check or TTL state. It is *pending* until the ring
-//! has accepted it. A *history* is a period in which the ring has lost no write.
+//! A *subject* is an instance, a check or the state of a TTL check, and its *entry* is a caller's last write
+//! of it. The entry is *pending* until the ring has accepted it. The agent regularly sends a *heartbeat*,
+//! whose reply has the ring's records for this host. A *history* is a period in which the ring has lost no
+//! write.
 //!
 //! Invariants:
 //! 1. An entry comes only from a caller's request, and is written to the ring only with that caller's
@@ -124,7 +126,8 @@ impl Registrations {
 
     /// Notes a write that the ring has accepted.
     pub(crate) fn record(&mut self, write: &HostWrite, authorization: &str) {
-        // The ring has not authorized a change of something that only the agent has.
+        // If the write removes a pending subject that only the agent has, the ring's success is no proof that
+        // the caller may remove it. The entry therefore stays.
         let is_only_here = |subject| self.is_pending(subject) && !self.in_ring.contains(subject);
         if write.parts.iter().any(|(subject, definition)| definition.is_none() && is_only_here(subject)) {
             return;
@@ -152,6 +155,7 @@ impl Registrations {
         Ok(())
     }
 
+    /// Replaces the entries of the subjects that `write` defines, and of those in `removed`.
     fn insert(&mut self, write: &HostWrite, removed: Vec<Subject>, authorization: &str, is_pending: bool) {
         let defined = write.parts.iter().filter(|(_, definition)| definition.is_some()).cloned();
         for (subject, definition) in defined.chain(removed.into_iter().map(|subject| (subject, None))) {
@@ -228,6 +232,7 @@ impl Registrations {
     }
 
     /// Adopts the records in the reply to the last heartbeat. Returns whether they are from a new history.
+    /// `ring` is `None` if the reply had no records.
     pub(crate) fn merge(&mut self, ring: Option<&HostRecords>) -> bool {
         let before = core::mem::replace(&mut self.history, ring.map(|ring| ring.history));
         self.is_unsaved |= before != self.history;
@@ -238,6 +243,7 @@ impl Registrations {
         }
         let services = ring.services.keys().cloned().map(Subject::Service);
         self.in_ring = services.chain(ring.checks.keys().cloned().map(Subject::Check)).collect();
+        // The reply says nothing about a recent entry (invariant 4).
         let is_recent = |entry: &Entry| entry.heartbeats_before == self.heartbeats_sent;
         self.registry.merge(ring, |subject| {
             self.entries.get(&subject).is_some_and(|entry| entry.is_pending || is_recent(entry))
@@ -247,8 +253,10 @@ impl Registrations {
                 return true;
             }
             let exists = self.registry.contains(subject);
+            // A deregistration is dropped if the subject exists again, because it was then registered anew.
             let was_registered_elsewhere = exists && entry.definition.is_none();
-            // It was deregistered. That is left to write only if the ring still has the record.
+            // The subject is gone, so its entry becomes a deregistration. That stays pending only if the ring
+            // still has the record.
             if !exists {
                 self.is_unsaved |= entry.definition.take().is_some();
                 entry.is_pending &= self.in_ring.contains(subject);
@@ -260,7 +268,8 @@ impl Registrations {
         is_new_history
     }
 
-    /// Brings the states of the checks up to date. The agent expires only the TTLs that the ring cannot.
+    /// Brings the states of the checks up to date. `results` are those of the checks that the agent runs. It
+    /// expires a TTL only in an outage or if the entry is pending, and otherwise leaves that to the ring.
     pub(crate) fn update_states(
         &mut self,
         results: Vec<(String, (Status, String))>,
@@ -292,6 +301,8 @@ impl Registrations {
         let target = |check: &HostCheck| ProbeDefinition { agent_address: None, ..check.definition.clone() };
         for (subject, entry) in &self.entries {
             let Subject::Check(id) = subject else { continue };
+            // The ring cannot have named the check if it has changed since the last heartbeat, or if the last
+            // reply before an outage did not have it.
             let is_unreported = entry.heartbeats_before == self.heartbeats_sent
                 || is_outage && !self.in_ring.contains(subject);
             if entry.is_pending || is_unreported && self.history.is_some() {

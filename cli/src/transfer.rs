@@ -66,7 +66,8 @@ impl<R: Read> RecordReader<R> {
         Ok(next)
     }
 
-    /// The marks of exports so far.
+    /// The marks that were read so far. An export marks its first and its last record, so that an import can
+    /// tell whether the file was cut short.
     pub(crate) fn bounds(&self) -> &Bounds {
         &self.bounds
     }
@@ -91,7 +92,8 @@ pub(crate) enum RecordLayout {
 }
 
 impl RecordLayout {
-    /// What a file starts with, given the place of its first record.
+    /// What a file starts with. A `Place` says whether a record is an export's first or last, and of which
+    /// ring.
     pub(crate) fn header(self, first: Place<'_>) -> String {
         if self == RecordLayout::Jsonl { String::new() } else { csv::header_row(first) }
     }
@@ -126,7 +128,7 @@ pub fn round_trip(bytes: &[u8], visit: &mut dyn FnMut(&[u8], &Value)) {
         return;
     };
     while let Ok(Some((_, record))) = reader.read() {
-        // Neither format has flags.
+        // Only Consul's export has flags, and no layout writes them.
         let record = Record { flags: None, ..record };
         visit(&record.key, &record.value);
         for layout in [RecordLayout::Jsonl, RecordLayout::Csv, RecordLayout::Spreadsheet] {

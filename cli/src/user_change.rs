@@ -1,5 +1,6 @@
 //! Reports on a change of the ring's users: the nodes at which it is not in force, and the grants that a
-//! conversion has added.
+//! *conversion* has added. A user's prefix used to cover collections too, so a user from before that change
+//! gets a grant for each of those.
 
 use crate::output::Output;
 use auth::grant::Grant;

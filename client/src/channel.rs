@@ -1,4 +1,5 @@
-//! What one attempt of a call gets: a connection to a node, and the stream of calls on it.
+//! What one attempt of a call gets: a connection to a node, and the *stream* on it, which combines many unary
+//! calls in one gRPC request (`call_stream`).
 
 use crate::call_stream::{CallStreams, Encode};
 use crate::transport::Transport;
@@ -34,7 +35,7 @@ pub(crate) fn decode<T: Message + Default>(response: Bytes) -> Result<T, Status>
 }
 
 impl Channel {
-    /// Must be called in the Tokio runtime of the connection.
+    /// Must be called in the Tokio runtime of the connection. Without `combines_calls`, no stream is opened.
     pub(crate) fn new(transport: Transport, combines_calls: bool) -> Channel {
         Channel { streams: Arc::new(CallStreams::new(transport, combines_calls)), transport: None }
     }
@@ -57,6 +58,7 @@ impl Channel {
         path: &'static str,
         request: &dyn Encode,
     ) -> Result<Bytes, Status> {
+        // `false` says that the call is no write. The result is `None` if no stream has taken the call.
         if methods::properties(path).shares_stream
             && let Some(response) = self.streams.call(path, request, false).await?
         {

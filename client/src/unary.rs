@@ -27,8 +27,11 @@ pub(crate) struct Write<'a> {
     pub(crate) path: &'static str,
     pub(crate) request: &'a dyn Encode,
     pub(crate) target: Target<'a>,
-    /// Where its ticket is recorded if it goes on its own. `None` for a commit, which has an id.
+    /// A write that is not sent on the shared stream of calls may get a ticket, so that a proxy cannot have
+    /// it applied twice. The partition of this key or collection records that. `None` for a commit, which has
+    /// an id.
     pub(crate) decider: Option<Written<'a>>,
+    /// The timeout of one attempt.
     pub(crate) attempt_max: Duration,
 }
 
@@ -92,7 +95,7 @@ impl Client {
         Write { decider, ..self.key_write(name, path, request) }
     }
 
-    /// Makes a write, and repeats it while it is refused.
+    /// Makes a write. It is repeated only after attempts that were certainly not applied.
     pub(crate) async fn write<T: Message + Default>(
         &self,
         write: Write<'_>,
@@ -106,8 +109,8 @@ impl Client {
     pub(crate) async fn write_encoded(&self, write: Write<'_>) -> Result<(Bytes, Arc<Node>), Error> {
         let Write { path, request, target, attempt_max, .. } = write;
         let begin = Instant::now();
-        // A proxy cannot repeat a call on the stream, so it needs no ticket. `None` means that no stream took
-        // it.
+        // A proxy cannot repeat a call on the stream, so the call needs no ticket. `true` marks it as a
+        // write, and `None` means that no stream took it.
         if self.0.config.combines_calls && methods::properties(path).shares_stream {
             let call = |channel: Channel| async move { channel.streams().call(path, request, true).await };
             if let (Some(response), node) =

@@ -103,6 +103,7 @@ impl Backups {
             BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
             BackupRequest::BeginPartial { skipped } => Cut::partial(ctx, skipped).pin(ctx),
             BackupRequest::BeginCollection { collection } => {
+                // Without an edit, this checks only the collection's name.
                 match limits::check_edit(&ctx.config, &collection, None) {
                     Some(failure) => Next::Reply(Err(BackupError::Failed(failure))),
                     None => Cut::new(ctx, Some(collection)).pin(ctx),
@@ -223,7 +224,8 @@ impl Backups {
     pub(crate) fn maintain(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
         // The pins of those backups expire by themselves.
         self.streams.expire(ctx);
-        // A ring that awaits a restore has no data until that restore begins.
+        // A ring that awaits a restore has no data until that restore begins, so there is nothing to ask
+        // before. A demoted ring may be opened again at any time.
         if ctx.awaits_restore() && ctx.members.has_data() || ctx.restore_wait.is_demoted() {
             inspect_random_partition(ctx, gateway);
         }
@@ -231,7 +233,7 @@ impl Backups {
 }
 
 /// Asks a partition whether the ring has been opened. This node refuses clients until it knows that, and if
-/// it has no replicas, it sees it in no log.
+/// it has no replicas, no log tells it. The operation names no node, so it goes to the leader.
 fn inspect_random_partition(ctx: &mut Context, gateway: &mut Gateway) {
     let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());
     let inspect = GatewayOp::Backup(None, Box::new(BackupOp::Inspect));
@@ -246,7 +248,7 @@ fn on_result_without_job(ctx: &mut Context, result: OperationResult) {
 }
 
 /// The nodes that have pins of a backup, each with one of the partitions that it has pinned, since an
-/// operation must name one.
+/// operation must name one. They are not the glossary's holders.
 #[derive(Debug, Default)]
 struct Holders(BTreeMap<NodeRef, PartitionId>);
 

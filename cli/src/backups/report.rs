@@ -31,7 +31,8 @@ pub(crate) fn time_text(unix_ms: u64) -> String {
     time.unwrap_or_default().to_string()
 }
 
-/// The time of a point of this second. It is rounded up, so that `--at` with that time selects the point.
+/// The time to show for a restore point that lies within this second. It is rounded up, so that `--at` with
+/// that time selects the point.
 pub(crate) fn point_time_text(unix_s: u64) -> String {
     time_text(unix_s.saturating_add(1).saturating_mul(1000))
 }
@@ -41,7 +42,7 @@ pub(crate) fn line(name: &str, text: &str) -> String {
     format!("  {name:<10}  {text}")
 }
 
-/// What a backup holds, under a headline.
+/// What a backup holds, under a headline. A file without a header is a snapshot from `etcdctl`.
 pub(crate) fn output(headline: &str, path: &Path, summary: &Summary) -> Output {
     let Counts { keys, collection_keys, leases, quotas } = summary.counts;
     let header = summary.header.as_ref();

@@ -1,4 +1,6 @@
-//! Writes a batch of changes to a collection of the destination, atomically and conditionally.
+//! Writes a batch of changes to a collection of the destination, atomically and conditionally. kvnode's own
+//! API takes only keys in UTF-8, so binary keys go through etcd's API, which serves just one collection to
+//! the caller.
 
 use super::reader::{Item, not_served_to_etcd};
 use crate::client_error::diagnose;
@@ -56,7 +58,7 @@ impl<'a> Writer<'a> {
             return Err(not_served_to_etcd(self.name));
         };
         match applied {
-            // NotFound: the lease has expired.
+            // `NotFound` means that a key's lease has expired.
             Err(Error::NotFound(_) | Error::Unknown(_)) => Ok(None),
             applied => applied.map_err(diagnose),
         }
@@ -80,7 +82,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn by_etcd_txn(&self, writes: &[Write]) -> Result<Option<u64>, Error> {
-        // The API of etcd has no TTLs. A lease that gets no key expires.
+        // The API of etcd has no TTLs, so each TTL gets a lease. If the transaction fails, those just expire.
         let (mut txn, mut leases) = (TxnRequest::default(), BTreeMap::new());
         for ttl in writes.iter().filter_map(|write| write.ttl).collect::<BTreeSet<_>>() {
             leases.insert(ttl, self.client.collection(self.name).grant_for_keys(ttl).await?);
@@ -114,7 +116,8 @@ impl<'a> Writer<'a> {
         Ok(done.header.filter(|_| done.succeeded).map(|h| h.revision.unsigned_abs()))
     }
 
-    /// Whether etcd's API writes to this collection: only then does it list a lease that was granted here.
+    /// Whether etcd's API writes to this collection. The test grants a lease in the collection, and checks
+    /// whether etcd's API lists that lease. Only a positive result is remembered.
     async fn is_served_to_etcd(&mut self) -> Result<bool, Error> {
         if !self.is_served_to_etcd {
             let lease = self.client.collection(self.name).grant(PROBE_TTL).await?;

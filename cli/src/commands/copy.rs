@@ -114,7 +114,8 @@ struct KeyLedger {
     differing: BTreeMap<String, u64>,
     /// Keys that changed at the source after the first scan.
     changed: BTreeSet<String>,
-    /// Keys deleted at the source, with the highest version that a lagging replica may still list.
+    /// Keys deleted at the source, with the highest version that a lagging replica may still list. A key is
+    /// in only one of `copied`, `skipped`, `differing` and `gone`, and may be in `changed` as well.
     gone: BTreeMap<String, u64>,
     /// How many of the deleted keys existed in an earlier pass.
     removed: usize,
@@ -148,6 +149,7 @@ impl KeyLedger {
 
     /// Records the outcome for a key. `is_first` says whether this is the first pass.
     fn record(&mut self, work: KeyTask, is_first: bool, outcome: KeyOutcome) {
+        // `existed` means that an earlier pass has handled the key.
         let (key, existed) = (work.key, work.handled_version > 0);
         let source = match outcome {
             KeyOutcome::Unchanged => return,
@@ -174,6 +176,7 @@ impl KeyLedger {
                 self.bytes += bytes;
                 self.copied.insert(key, (source, stored_version));
             }
+            // An earlier pass has written the key, so it still counts as copied (invariant 3).
             KeyOutcome::AlreadyPresent { destination: stored_version, .. } if was_copied => {
                 self.copied.insert(key, (source, stored_version));
             }
@@ -181,6 +184,7 @@ impl KeyLedger {
                 self.skipped.insert(key, (source, stored_version));
             }
             KeyOutcome::Differs { .. } => drop(self.differing.insert(key, source)),
+            // `Unchanged` has returned above.
             KeyOutcome::Gone | KeyOutcome::Unchanged => {
                 self.removed += 1;
                 self.gone.insert(key, source);
@@ -237,6 +241,8 @@ fn batches(work: Vec<KeyTask>) -> Vec<Vec<KeyTask>> {
 }
 
 impl Copy {
+    /// Makes passes until one finds nothing to write, or until `PASSES_MAX` catch-up passes are done. Then
+    /// copies the quotas, settles the keys that only the destination has, and copies the indexes.
     pub(super) async fn run(
         self,
         target: &ClientOptions,

@@ -130,6 +130,8 @@ impl Export {
         if sink.is_stdout() {
             crate::output::make_stdout_private()?;
         }
+        // A temporary file takes the place of the named one at the end. `replaced` is what that has now, for
+        // the checks of invariant 4.
         let replaced = if sink.is_temporary() && !self.overwrite { Replaced::find(&self.file) } else { None };
         replaced.iter().try_for_each(|file| file.check_ring(ring.as_deref()))?;
         let quietly = |exit| Output { exit, is_silent: true, ..Output::new("", json!(null), Vec::new()) };
@@ -156,6 +158,7 @@ impl Export {
             replaced
                 .iter()
                 .try_for_each(|file| file.check_keys(counts.plain_keys + counts.collection_keys))?;
+            // Only an export that lacks nothing gets the mark by which an import knows that it is whole.
             sink.finish(counts.missing.is_empty()).map(|()| counts)
         });
         let counts = match finished {
@@ -234,6 +237,8 @@ impl Export {
         } else if self.no_snapshot {
             return self.write_all(client, target, false, sink).await.map_err(|e| self.suggest_partial(e));
         }
+        // Output for a pipe is held back as far as there is room. `restart` discards the records so far, and
+        // returns false if a reader may have some of them already.
         sink.keep_back();
         let mut retry = Retry::new(format);
         loop {
@@ -270,6 +275,7 @@ impl Export {
             return self.write_all(client, target, true, sink).await;
         }
         if self.collections.is_none() {
+            // The ring would silently leave out the plain keys that the user may not read.
             check_permission(client, &self.prefix).await.map_err(partial::suggest)?;
         }
         let snapshot =
@@ -277,6 +283,7 @@ impl Export {
         self.write_snapshot(client, opened.insert(snapshot), sink).await.map_err(|e| self.suggest_partial(e))
     }
 
+    /// Lets an error suggest `--partial`, unless that flag conflicts with the given ones.
     fn suggest_partial(&self, report: Diagnostic) -> Diagnostic {
         if self.collection.is_some() || self.collections.is_some() {
             report
@@ -293,6 +300,7 @@ impl Export {
         let indexes = client.indexes().await.unwrap_or_default();
         let has_indexes = indexes.iter().map(|index| &index.collection).any(|owner| match &self.collection {
             Some(name) => name == owner,
+            // This is an index of plain keys.
             None if owner.is_empty() => self.collections.is_none(),
             None => self.covers(owner),
         });
@@ -436,7 +444,7 @@ impl Export {
         sink: &mut Sink,
     ) -> Result<Counts, Diagnostic> {
         let mut counts = Counts::default();
-        // These come first, because a client or a lack of memory can still compact their history.
+        // The collections come first, because a client or a lack of memory can still compact their history.
         let mut selected = snapshot.collections().await.map_err(diagnose)?;
         selected.retain(|(name, _)| self.covers(name));
         self.write_collections(client, &selected, &mut counts, sink).await?;

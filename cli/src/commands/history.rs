@@ -44,6 +44,8 @@ fn row(version: &Item) -> Vec<String> {
 }
 
 impl History {
+    /// Lists the versions of a plain key, the revisions of a collection or of a prefix in it, or else the
+    /// versions of one key in a collection.
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         let Some(name) = &self.collection else {
             let (Some(key), false) = (&self.key, self.prefix) else {
@@ -84,6 +86,7 @@ impl History {
         let note = if is_more {
             Some(format!("older versions follow: add --before {}", oldest.changed))
         } else {
+            // `puts` counts the writes since the key's creation, so only the creating version has 1.
             (oldest.puts != 1).then(|| format!("older versions were compacted at revision {compacted}"))
         };
         let plain: String = versions

@@ -73,6 +73,7 @@ async fn members_named(name: &str, mut members: Vec<Member>) -> Vec<Member> {
 }
 
 /// The member that `name` stands for. Several may have had an address, so it means the one that is running.
+/// If none is, a dead member is preferred to one that has left.
 async fn find_member(name: &str, members: Vec<Member>) -> Result<Member, Diagnostic> {
     let (gone, mut running): (Vec<_>, Vec<_>) = members_named(name, members)
         .await
@@ -109,6 +110,7 @@ async fn connect_member(member: &Member, target: &ClientOptions) -> Result<Addre
     Addressed::at(target, endpoint).await?.expecting(&id)
 }
 
+/// The output of a success. `has_changed` is false if the node had left before this command.
 fn left(node: Option<&Node>, has_changed: bool) -> Output {
     let (id, address) = (id_of(node), address_of(node));
     let message = format!("{id} at {address} has left its ring; its process can be stopped");
@@ -142,6 +144,7 @@ impl Leave {
             confirm(&format!("{} will hand over its data and leave ring {ring}.", node.name()))?;
         }
         tokio::time::sleep(self.after).await;
+        // This connects again, because the prompt or the pause may have outlasted the connection.
         self.hand_over(&node.again(target).await?, target).await
     }
 
@@ -149,7 +152,7 @@ impl Leave {
         let (client, until) = (&node.client, Instant::now() + target.timeout());
         let leave = async || if self.force { client.force_leave().await } else { client.leave().await };
         let mut is_clean = leave().await.map_err(diagnose)?;
-        // The call returns after a while even if the handover is still in progress.
+        // The call returns false after a while if the handover is still in progress.
         while !is_clean && Instant::now() < until {
             is_clean = leave().await.map_err(diagnose)?;
         }

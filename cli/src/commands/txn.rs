@@ -75,13 +75,15 @@ fn second_collection(what: &str, other: &str, chosen: &str, fix: String) -> Diag
     usage("a transaction can use only one collection; nothing was applied", cause, fix)
 }
 
-/// An operation's result as JSON. `None` means that the key was not found, which differs from null.
+/// An operation's result as JSON: its value, or else `true`, unless it has deleted an absent key. `None`
+/// means that the key was not found, which differs from null.
 fn result_json(answer: &Result<Answer, Error>) -> Option<Json> {
     let value = |a: &Answer| a.value.as_ref().map_or(Json::Bool(a.existed), |v| json::to_json(&v.decode()));
     answer.as_ref().map(value).ok()
 }
 
-/// The output for operations with their keys, after the commit. Without `answers`, their results were lost.
+/// The output after the commit. Here and below, `written` has all operations that the user has typed, reads
+/// included. `answers` is `None` if their results were lost.
 fn output_of(written: &[ParsedOperation], answers: Option<&[Result<Answer, Error>]>) -> Output {
     let (mut results, mut table, mut plain) = (Vec::new(), Vec::new(), String::new());
     for (index, ParsedOperation { key, collection, .. }) in written.iter().enumerate() {
@@ -166,8 +168,9 @@ impl TxnCommand {
         lock.into_iter().map(Ok).chain(leases).collect()
     }
 
-    /// Refuses a merge patch that would destroy a stored value. Only the first write of a key meets that
-    /// value.
+    /// Refuses a merge patch that looks like a mistake (`doubt`), such as one that would replace a stored
+    /// list. Only the first write of a key meets the stored value, so later patches of that key are not
+    /// checked.
     async fn check_merges(&self, kv: &Client, written: &[ParsedOperation]) -> Result<(), Diagnostic> {
         let mut changed = BTreeSet::new();
         for parsed in written {
@@ -184,6 +187,8 @@ impl TxnCommand {
         Ok(())
     }
 
+    /// Commits the operations if all guards hold. Returns `None` if the commit was applied, but its results
+    /// were lost.
     async fn commit(
         &self,
         kv: &Client,

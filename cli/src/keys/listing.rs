@@ -104,6 +104,7 @@ async fn print_pages(
 ) -> Result<Exit, Diagnostic> {
     let mut table = TableStream::new(head(selection));
     let (has_values, mut is_empty) = (selection.has_values, true);
+    // JSON has the folders after all keys. `last` is the name of the last key or folder so far.
     let (mut folders, mut last) = (Vec::new(), None);
     while let Some(page) = pages.next().await.map_err(diagnose)? {
         let (mut text, entries) = (String::new(), entries(&page, &pages.folders, selection.is_reversed));
@@ -120,6 +121,7 @@ async fn print_pages(
         }
         is_empty &= page.is_empty();
         last = entries.last().map(|(name, _)| (*name).to_owned()).or(last);
+        // The result is false if the reader has closed the pipe, as `head` does.
         if !print_now(&text, format)? {
             return Ok(Exit::Done);
         }
@@ -129,6 +131,8 @@ async fn print_pages(
         if !selection.delimiter.is_empty() {
             end.json["folders"] = json!(folders);
         }
+        // If more keys follow, the user continues with `--after` in the order of keys, and with `--page` in
+        // the order of a field.
         match pages.next_token() {
             Some(_) if selection.order_by.is_empty() => end.json["next_after"] = json!(last),
             // The token is bound to its snapshot, which ends with this command.

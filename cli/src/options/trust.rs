@@ -1,5 +1,6 @@
 //! What a command gets from the ring's secret or from a credential: the CAs to trust, the root token and the
-//! backup keys.
+//! backup keys. The *secret* has the ring's CA with its private key, the root token and the backup keys. A
+//! *credential* is a user's token together with the CA's certificate, and is passed like a token.
 
 use super::{ClientOptions, parse_token, read_token};
 use client::{Builder, Client};
@@ -37,8 +38,8 @@ impl ClientOptions {
             .map_or_else(|| self.credential_authorities(), |secrets| secrets.latest().authorities())
     }
 
-    /// A builder that uses the secret, if there is one. A credential takes precedence, since it may be for
-    /// another ring.
+    /// A builder that issues its own certificate from the secret, and falls back to the root token. The
+    /// secret is not used if there is a credential, since that may be for another ring.
     pub(super) fn client_with_secret(&self, endpoints: Vec<String>) -> Builder {
         let has_plain_text = endpoints.iter().any(|endpoint| endpoint.starts_with("http://"));
         let builder = Client::builder(endpoints);
@@ -49,7 +50,8 @@ impl ClientOptions {
         let builder = builder.tls_credentials(move || {
             files.load_with(&issuer.latest().issue(Holder::CommandLine, tls::now())?)
         });
-        // An endpoint that is left over from before the secret must not reveal the root token.
+        // An `http://` endpoint may be left over from before the ring had a secret. The root token must not
+        // go there unencrypted.
         if has_plain_text {
             return builder;
         }

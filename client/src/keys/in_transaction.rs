@@ -10,8 +10,8 @@ const PAGE_KEYS_MAX: u32 = 10_000;
 
 impl Transaction {
     /// Counts the keys that have a prefix, with the transaction's own writes. If another client changes that
-    /// number before the commit, the transaction runs again. For plain keys, it does after any write of such
-    /// a key.
+    /// number before the commit, the transaction runs again. For plain keys, it runs again after any write of
+    /// a key with the prefix.
     ///
     /// ```no_run
     /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
@@ -87,6 +87,8 @@ impl Transaction {
     }
 
     async fn page(&self, range: ItemRange) -> Result<ItemRangeResult, Error> {
+        // Release 0.9 ignores these options and does not set `confirms_options`, so its result would be
+        // wrong.
         let has_new_option = range.reverse || !range.before.is_empty() || range.filter.is_some();
         let page = self.read_range(range).await?;
         if has_new_option && !page.confirms_options {

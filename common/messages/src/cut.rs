@@ -1,8 +1,8 @@
 //! Snapshots for clients, and the cuts that they read. The same cuts serve the links of a chain of backups.
 //!
 //! A gateway asks one node, the *coordinator*, for a snapshot. The coordinator takes a cut in two phases: it
-//! has all leaders pin their partitions, and then has them confirm that those have not changed. Snapshots
-//! that wait together share one cut, and a *reader* is the number that tells them apart.
+//! has all leaders pin their partitions, and then has them confirm that those partitions have not changed
+//! since. Snapshots that wait together share one cut, and a *reader* is the number that tells them apart.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
@@ -69,7 +69,8 @@ pub enum CutObstacle {
     NoLeader,
     /// Some partition has changed during the cut.
     Changed,
-    /// The user holds at least as many cuts as are free.
+    /// The user has used up its share of [`CUTS_MAX`]: its snapshots hold at least as many cuts as are still
+    /// free.
     ShareUsed,
 }
 

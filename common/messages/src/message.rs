@@ -15,7 +15,9 @@
 //! | comparison of replicas | `Verify` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
-//! Variants are encoded by their positions, so they stand in the order in which they were added.
+//! Variants are encoded by their positions, so they stand in the order in which they were added. For the same
+//! reason a released variant can gain no field, so the newer ones have `Options<()>`: an empty set of options
+//! that a later release can extend.
 //!
 //! Assumes: the transport identifies sender and receiver, and drops messages addressed to another process.
 

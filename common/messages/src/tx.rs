@@ -80,7 +80,7 @@ pub struct TxLogTrailer {
     pub read_points: BTreeMap<PartitionId, ReadPoint>,
     /// The buffered writes that do not clear their key's TTL.
     pub ttls: BTreeMap<Key, WriteTtl>,
-    /// The [`Turn::started_us`] of its reservations. It follows the other fields.
+    /// The [`Turn::started_us`] of its reservations. It is encoded last, and only if it is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_us: Option<u64>,
     /// The guards of the ranges that it has listed or counted. A log with any has a format of its own.
@@ -91,7 +91,7 @@ pub struct TxLogTrailer {
 /// The place of a retried transaction among those that want the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Turn {
-    /// Its age, by the coordinators' clock. This also identifies its reservations.
+    /// When it started, by the coordinators' logical clock. This also identifies its reservations.
     pub started_us: u64,
     /// The present time of that clock.
     pub clock_us: u64,
@@ -209,7 +209,9 @@ impl TxLog {
         true
     }
 
-    /// Replaces the recorded read of a key. Returns whether the previous read was still valid.
+    /// Replaces the recorded read of a key, and drops its buffered write. This is the exception to invariant
+    /// 2, for a coordinator that validates or locks the key. Returns whether the previous read was still
+    /// valid.
     pub fn replace_read(&mut self, key: &Key, KeyState { seen, value }: KeyState) -> bool {
         let valid = self.entries.get(key).filter(|entry| entry.seen.still_holds(seen));
         let (is_valid, value) = (valid.is_some(), value.or_else(|| valid?.value.clone()));
@@ -251,7 +253,8 @@ impl TxLog {
     }
 
     /// Drops read values beyond `EARLIER_VALUES_BYTES_MAX`, except those of the keys of `steps`, which are
-    /// the present call's. A log with consistent reads keeps all values, since it cannot read them again.
+    /// the present call's. A log with consistent reads keeps all values, since a later read would not be from
+    /// the same instant.
     pub fn omit_earlier_values(&mut self, steps: &[Step]) {
         let values = self.entries.values().filter_map(|entry| entry.value.as_ref()?.as_ref());
         if self.has_consistent_reads

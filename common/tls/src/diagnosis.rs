@@ -34,7 +34,7 @@ pub(crate) async fn diagnosed<T>(handshake: impl Future<Output = T>) -> (T, Opti
 }
 
 /// Why a chain was rejected with `e`. `owner` is what its first certificate is called, and `trusted` has the
-/// subjects of the CAs.
+/// subjects of the CAs. This side's own certificate is not in question, so `from_rustls` gets none.
 pub(crate) fn diagnose(
     e: &rustls::Error,
     end_entity: &CertificateDer<'_>,
@@ -46,6 +46,7 @@ pub(crate) fn diagnose(
         return from_rustls(e, || None, owner);
     };
     let description = format!("{owner}, which is for {},", leaf.names_text());
+    // No verifier would accept this certificate, whoever has issued it.
     if let Some(defect) = leaf.defect(&description) {
         return defect;
     }
@@ -57,6 +58,7 @@ pub(crate) fn diagnose(
     }
     let issuer = issuer.clone();
     if *cause == CertificateError::UnknownIssuer {
+        // The CA of a ring's secret has that secret's id in its subject.
         let ours: Vec<&str> = trusted.iter().filter_map(|subject| secret_id(subject)).collect();
         if let Some(theirs) = secret_id(&issuer).filter(|_| !ours.is_empty()) {
             return Error::OtherSecret { theirs: theirs.to_owned(), ours: ours.join(", ") };
@@ -104,10 +106,10 @@ fn verify_named(
         .map(|()| ServerCertVerified::assertion())
 }
 
-/// The servers that a client accepts.
+/// The servers that a client accepts. `Node` accepts only the nodes of the ring, here and in `ClientPolicy`.
 #[derive(Debug)]
 pub(crate) enum ServerPolicy {
-    /// The server with the host name, or any node that the second verifier accepts.
+    /// A server whose certificate has the host name, or any node of the ring if there is a `NodeVerifier`.
     Host(Arc<WebPkiServerVerifier>, Option<NodeVerifier>),
     /// The server with the host name, which may also present one of these certificates although it is a CA's.
     HostOrNamed(Arc<WebPkiServerVerifier>, Arc<[CertificateDer<'static>]>),

@@ -1,4 +1,5 @@
-//! Keeps two copies of one data directory, as from a machine image, from both serving.
+//! Keeps two copies of one data directory, as from a machine image, from both serving. A *duplicate* is
+//! another process with this node's id.
 //!
 //! In a ring, the other members detect a duplicate node id. If the directory lists no other members, the
 //! process checks for a duplicate itself: at its join addresses before it starts, and in every handshake
@@ -39,6 +40,7 @@ pub(super) async fn needs_new_id(
     Setup { settings, peers, .. }: &Setup,
     sockets: &Sockets,
 ) -> Result<bool, RunError> {
+    // Nothing has been written to the directory yet.
     let Some(node) = replay.node() else { return Ok(false) };
     let is_refused =
         node.is_outdated || node.retired.contains(&id) || !Level::NEWEST.includes(node.feature_level);
@@ -53,7 +55,8 @@ pub(super) async fn needs_new_id(
     let (others, unresolved) = start.resolve().await;
     let joins_others = !others.is_empty() || !unresolved.is_empty();
     if has_ring && !has_data && joins_others && !settings.create {
-        // If the node kept this ring, that would accept writes while the one at the join addresses is down.
+        // If the node kept its empty ring, it would accept writes there while the ring at the join addresses
+        // is down.
         info!(former = %id, "the data directory has only an empty ring of its own: joining as a new node");
         return Ok(true);
     }
@@ -68,7 +71,8 @@ pub(super) async fn needs_new_id(
     }
 }
 
-/// Completes with a duplicate's address when this process has to stop for it.
+/// Completes with a duplicate's address when this process has to stop for it. If the node stops for another
+/// reason first, this never completes.
 pub(super) async fn superseded(
     mut duplicates: watch::Receiver<Option<Duplicate>>,
     handle: NodeHandle,

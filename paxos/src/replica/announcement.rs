@@ -3,8 +3,8 @@
 //!
 //! If the quorum is at most two, an entry is decided once the leader and one follower have synced it under
 //! the same ballot and membership. The follower knows of its own sync, and the leader tells it of the other
-//! with `Synced`. It tells only the followers that wait for an entry, and only up to that entry, because its
-//! reads must then wait too.
+//! with `Synced`. The leader tells only the followers that wait for an entry, and only up to that entry. An
+//! announced entry may be decided without the leader knowing, so the leader's reads must wait for it.
 //!
 //! Invariants:
 //! 1. A leader announces only what it has synced under its current ballot.
@@ -25,6 +25,7 @@ impl<C: Payload> Replica<C> {
     /// entry and understands [`PaxosBody::Synced`]. It has no effect unless both are durable and form a
     /// quorum.
     pub fn announce_to(&mut self, id: NodeId, index: Index) {
+        // A joined replica (`mirror`) only notes the member, because its shared log makes the announcement.
         if let Some(mirror) = &mut self.mirror
             && !mirror.awaited_by.contains(&id)
             && self.members.contains(id)
@@ -37,6 +38,7 @@ impl<C: Payload> Replica<C> {
             && id.is_durable()
             && let Some(f) = l.followers.iter_mut().find(|f| f.node.id == id)
         {
+            // `awaited` is the first and the last entry that the follower waits for.
             f.awaited = Some(f.awaited.map_or((index, index), |(first, last)| (first, last.max(index))));
         }
     }
@@ -59,7 +61,8 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// Handles an announcement from a member of this replica's membership.
+    /// Handles an announcement from a member of this replica's membership. It counts only at a durable
+    /// replica, which has `written`, and only if it comes from the leader whose ballot is promised.
     pub(super) fn on_announcement(&mut self, from: NodeId, vote: Vote, out: &mut Outbox<C>) {
         let Some(written) = &mut self.written else { return };
         if vote.ballot == self.promised && vote.ballot.node == from && self.members.quorum() <= 2 {
@@ -76,6 +79,7 @@ impl<C: Payload> Replica<C> {
     /// Decides the entries that both the leader and this follower have synced.
     pub(super) fn decide_announced(&mut self, out: &mut Outbox<C>) {
         let (Some(w), Role::Follower { .. }) = (&self.written, &self.role) else { return };
+        // A vote under another ballot or membership counts as 0.
         let up_to = self.counted_up_to(w.leader_vote).min(self.counted_up_to(w.own_vote));
         if up_to <= self.chosen {
             return;
@@ -83,7 +87,8 @@ impl<C: Payload> Replica<C> {
         let membership = self.members.index;
         let may_defer_earlier = w.may_defer_decisions || w.chosen == self.chosen;
         self.advance(up_to, out);
-        // No vote has reported this decision, so it is not worth a sync of its own.
+        // No vote has reported this decision, so it is not worth a sync of its own. It may wait for the next
+        // write only if all earlier unwritten decisions may too, and the membership is unchanged.
         if let Some(written) = &mut self.written {
             written.may_defer_decisions = may_defer_earlier && self.members.index == membership;
         }

@@ -49,7 +49,8 @@ pub(crate) enum LocalRoute {
     HealthByName(String),
 }
 
-/// A write of services or checks, with the ID in its path.
+/// A write of services or checks, with the ID in its path. `Catalog`, `RemoveFromCatalog` and `ForceLeave`
+/// name a machine, and the others are for the caller's own.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RegistrationRoute {
     Service,
@@ -115,6 +116,8 @@ impl Endpoint {
             && !matches!(self, Endpoint::Registration(Catalog | RemoveFromCatalog | ForceLeave(_)))
     }
 
+    /// Finds the endpoint of a percent-encoded path. Session IDs and IP addresses are brought into the form
+    /// in which they are stored.
     pub(crate) fn parse(path: &str) -> Result<Endpoint, Diagnostic> {
         if let Some(key) = path.strip_prefix("/v1/kv/") {
             let not_text = |_| malformed(format!("the key {} is not UTF-8", abbreviate(key)));
@@ -139,6 +142,7 @@ impl Endpoint {
                 Ok(endpoint)
             };
         }
+        // These are the segments after `/v1`. The third is the rest of the path, and may contain slashes.
         let segments: Vec<&str> = decoded.splitn(5, '/').skip(2).collect();
         let (scope, form) = match segments[..] {
             ["catalog", "datacenters"] => return Ok(Endpoint::Datacenters),
@@ -206,6 +210,7 @@ impl Endpoint {
         }
     }
 
+    /// Whether it describes only the ring itself. A caller that may read any key or service may call it.
     pub(crate) fn describes_ring(&self) -> bool {
         matches!(
             self,
@@ -257,7 +262,7 @@ fn parse_agent_route(route: &str) -> Option<Endpoint> {
 }
 
 impl Selection {
-    /// Whether it has the nodes of the ring as the service [`SERVERS`].
+    /// Whether its result lists the ring's nodes, as the service [`SERVERS`].
     pub(crate) fn has_servers(&self) -> bool {
         self.form == Form::ServiceTags
             || self.service().is_some_and(|name| name.eq_ignore_ascii_case(SERVERS))
@@ -278,7 +283,8 @@ impl Selection {
         if let Scope::Service(name) = &self.scope { Some(name) } else { None }
     }
 
-    /// Revisions since which its result has not changed.
+    /// The revisions of `services` and of the registry since which its result has not changed, for blocking
+    /// reads.
     pub(crate) fn changed_at(&self, view: &View) -> Revisions {
         let mut at = match (&self.scope, self.form) {
             (Scope::Node(name), _) => view.node_changed_at(name),

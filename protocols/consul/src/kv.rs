@@ -1,4 +1,5 @@
-//! `/v1/kv`. A write is a transaction of one operation.
+//! `/v1/kv`. A write is a transaction of one operation. A read responds with an *index*. If the client passes
+//! that to its next read (`params.index`), this read waits for a change.
 
 use crate::body;
 use crate::diagnostics::malformed;
@@ -31,6 +32,7 @@ pub(crate) async fn get(
     let authorize = || keyspace.authorize_read(Scope::Range(&prefix));
     authorize()?;
     let span = layout::tree_span(key);
+    // `same_index` is the client's own index, if the wait has ended without a change.
     let (mut reader, same_index) = keyspace.wait_for_range(&span, params, authorize).await?;
     let mut response = if params.kv.lists_keys {
         let names = reader.names(key, params.kv.separator.as_bytes()).await?;
@@ -60,7 +62,8 @@ async fn get_one(keyspace: &Keyspace<'_>, key: &Key, params: &Params) -> Result<
     let (span, mut reader) = (layout::key_span(key), Reader::new(keyspace, params.consistency));
     let mut records = reader.key(key).await?;
     let read_at = reader.revision();
-    // This is `None` if the key is absent, or if its `ModifyIndex` may not show the end of its holder.
+    // This is `None` if the key is absent, or if the session that had locked it has ended, and its
+    // `ModifyIndex` may not show that.
     let changed_at =
         |records: &Records| records.entry()?.modify_index.filter(|_| !records.has_undated_release());
     let waits = match changed_at(&records) {
@@ -131,11 +134,12 @@ async fn write(
     let (mut reader, operation) =
         (Reader::new(keyspace, Consistency::Default), Operation { key: key.clone(), verb });
     keyspace.authorize(&operation)?;
-    // The most frequent writes need no read of the key's records.
+    // The most frequent writes need no read of the key's records. `None` means that this one does.
     if let Some(is_done) = direct::write(keyspace, &operation).await? {
         return response::json(&is_done, params);
     }
     let outcome = keyspace.transact(&mut reader, &[operation]).await?;
+    // A failed condition is no error: the response is then `false`.
     match outcome.as_ref().err().and_then(|refusals| refusals.first()) {
         Some((_, refusal @ Refusal::InvalidSession(_))) => Err(Error::invalid_session(refusal.text())),
         Some((_, Refusal::Condition(_))) | None => response::json(&outcome.is_ok(), params),

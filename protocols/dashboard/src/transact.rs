@@ -59,7 +59,7 @@ fn log_of(body: &Json) -> Result<TxLog, JsonResponse> {
     transaction_log::decode(&bytes).map_err(|e| bad_request(format!("log: {e}")))
 }
 
-/// A random operation id, which makes retries of a commit idempotent.
+/// A random commit ID, which makes retries of a commit idempotent.
 fn random_op_id() -> Result<CommitId, JsonResponse> {
     let session = getrandom::u64().map_err(|e| bad_request(format!("cannot get random bytes: {e}")))?;
     Ok(CommitId { session: CommitSessionId(session), seq: 1 })
@@ -79,8 +79,10 @@ pub(super) async fn handle(api: &Api, body: &Json) -> Answer {
         .into_iter()
         .unzip();
     let commit = body.get("commit").and_then(Json::as_bool).unwrap_or(false);
+    // How often the page has retried this transaction after a conflict.
     let conflicts = body.get("conflicts").and_then(Json::as_u64).unwrap_or(0);
-    // A commit gets an ID, and is sent again after an unknown outcome, only if its log has all its keys.
+    // A commit gets an ID, and is sent again after an unknown outcome, only if its log has all its keys. Each
+    // write is then conditional on a version that was read, so a repetition cannot apply it twice.
     let is_idempotent =
         commit && !log.entries.is_empty() && steps.iter().all(|s| log.entries.contains_key(&s.key));
     let mut txn = TxRequest {

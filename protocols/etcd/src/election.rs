@@ -1,4 +1,5 @@
-//! Server-side elections: `v3electionpb.Election`.
+//! Server-side elections: `v3electionpb.Election`. As in etcd, their errors have the code UNKNOWN
+//! (`with_unknown_code`).
 
 use super::errors::{over_budget, to_status};
 use super::queue::{bytes, with_unknown_code};
@@ -46,7 +47,9 @@ impl Etcd {
 
     /// Streams each new leader, and each value that a leader proclaims.
     async fn observe_into(&self, name: &Bytes, responses: &LeaderSender) -> Result<(), Status> {
+        // The stream counts towards the node's memory for as long as it is open.
         let _waiter = self.api.account().reserve_waiter(name.len()).map_err(over_budget)?;
+        // Revision 0 is the current one. The watch, which needs no previous values, continues after it.
         let (mut owner, began) = self.queue(name).owner(0).await.map_err(to_status)?;
         if let Some(item) = &owner {
             self.send_leader(item, began, responses).await?;

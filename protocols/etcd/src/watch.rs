@@ -144,6 +144,8 @@ impl Watcher {
 }
 
 impl WatchListener for Watcher {
+    /// Returns false if the watcher cannot take the revision now, for example for lack of memory or of room
+    /// in the outbox. The hub then drops it, and it catches up from history.
     fn on_revision(&self, revision: &Arc<RevisionEvents>, cache: &mut Extensions) -> bool {
         if self.check_permission().is_err() || revision.wire_bytes() > MESSAGE_BYTES_MAX {
             // The stream's task reports the permission error, or fragments the revision.
@@ -188,6 +190,7 @@ struct WatcherState {
 /// revision.
 struct WaitingWatcher {
     watcher: Arc<Watcher>,
+    /// The first revision that it gets.
     from: u64,
     memory: Grant,
 }
@@ -320,6 +323,8 @@ impl WatchStreamTask {
         Ok(())
     }
 
+    /// Creates a watcher, or refuses it. In the request, a `watch_id` of 0 lets the node choose the ID, and a
+    /// `start_revision` of 0 means from now on. An empty key stands for the lowest key, as in etcd.
     async fn create(&mut self, r: WatchCreateRequest) -> Result<(), Status> {
         let key = Key::new(if r.key.is_empty() { b"\0" } else { &r.key });
         let span = request::key_range(key, &r.range_end);
@@ -371,7 +376,8 @@ impl WatchStreamTask {
             return Ok(());
         }
         // The node has no leader, so the watcher waits for one. Without any revision to start from it could
-        // miss events, so its client then has to try another endpoint.
+        // miss events, so its client then has to try another endpoint. A watcher with a start revision misses
+        // none, and is told the lowest revision, 1, if the node knows no other.
         let known = etcd.revision_without_leader().await.or((from > 0).then_some(1));
         let known = known.ok_or_else(|| Status::unavailable(TIMED_OUT))?;
         self.send(WatchResponse { created: true, ..watcher.response(known) });
@@ -381,7 +387,8 @@ impl WatchStreamTask {
         Ok(())
     }
 
-    /// Gives its cursor to a watcher whose `created` response has been sent.
+    /// Gives its cursor to a watcher whose `created` response has been sent. It starts at `from`, or with
+    /// `None` after the subscription's revision.
     fn start(&mut self, watcher: Arc<Watcher>, from: Option<u64>, memory: Grant, (hub, now): &Subscription) {
         self.client.etcd.leadership.listen_to(hub);
         let Some(cursor) = WatchCursor::new(Arc::clone(hub), *now, from) else {
@@ -456,6 +463,7 @@ impl WatchStreamTask {
     ) -> Result<(), Status> {
         self.lagging().try_for_each(|watched| watched.watcher.check_permission())?;
         // A watcher that is further behind than the read would miss the revisions in between.
+        // So `lacks` selects the others, which the read can serve.
         let lacks = |w: &WatcherState| w.cursor.after() >= read_after;
         match read {
             Ok(WatchBatch { revisions, up_to }) => {
@@ -490,7 +498,8 @@ impl WatchStreamTask {
     }
 
     /// Calls `notify`, with delivery paused, with each watcher and the revision up to which it has
-    /// everything. Does nothing while a watcher is behind or this node's view may be stale.
+    /// everything. Does nothing while a watcher is behind or has not reached the revision of its creation, or
+    /// while this node's view may be stale.
     fn when_synced(&self, notify: impl FnOnce(&mut dyn Iterator<Item = (&WatcherState, u64)>)) {
         let is_synced = self.behind.is_empty() && self.waiting.is_empty();
         let Some(any) = self.watchers.values().next().filter(|_| is_synced) else { return };
@@ -509,7 +518,8 @@ impl WatchStreamTask {
     /// Answers a progress request with the revision up to which all watchers of the stream have everything.
     fn send_progress(&self) {
         self.when_synced(|all| {
-            // A client resumes after the reported revision, so that must not be before a watcher's start.
+            // A client resumes after the reported revision, so that must not be before `skips_to`, the
+            // revision that precedes a watcher's start.
             let all: Vec<_> = all.collect();
             if let Some(&(watched, sent_up_to)) = all.iter().min_by_key(|(_, sent_up_to)| *sent_up_to)
                 && all.iter().all(|(w, _)| sent_up_to >= w.cursor.skips_to())

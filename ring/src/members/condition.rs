@@ -70,13 +70,13 @@ pub enum Vote {
 pub enum LeaderRank {
     /// No member would lead better.
     Fit,
-    /// Another member reports a better standing.
+    /// Another member reports a better *standing*, which ranks healthy members by speed, zone and distance.
     Outranked(Standing),
     /// It lacks CPU time, or only small packets reach it.
     Degraded,
     /// It has just restarted, and may crash again. That interrupts a partition more than a slow leader does.
     Restarted,
-    /// It has to save the reserve on its disk.
+    /// Its disk is full, and it has to save the reserve that is left.
     DiskFull,
     /// It is stopping, or its disk is too slow.
     Unwilling,

@@ -1,5 +1,6 @@
 //! The member table: one entry per known node, and the rule for merging entries. Here a node is *gone* if it
-//! is dead or has left.
+//! is dead or has left. A silent member is *probed*: it is pinged directly, and through other members, which
+//! *relay* an indirect ack.
 //!
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
@@ -36,6 +37,7 @@ pub struct Member {
     /// Whether this node has rejected a report of the member's death. The reporter waits for the member's
     /// next entry.
     pub(super) is_refutation_awaited: bool,
+    /// Set while it is being probed.
     pub(super) probe_state: Option<ProbeState>,
     /// When it was last pinged.
     pinged_at: Time,
@@ -43,7 +45,9 @@ pub struct Member {
     pub(super) unanswered_since: Option<Time>,
     /// An entry that it sent about itself while it did not answer. It is merged at its next answer.
     pub(super) held_entry: Option<Box<MemberInfo>>,
+    /// When it was last told that it is declared dead, so that it can refute that.
     pub(super) death_notice_sent_at: Option<Time>,
+    /// When it was last sent a digest of this table.
     pub(super) digest_sent_at: Option<Time>,
     /// How often its death was refuted by gossip alone. Each time doubles the death timeout.
     pub(super) timeout_doublings: u32,
@@ -122,7 +126,8 @@ impl Member {
         self.unanswered_since.get_or_insert(now);
     }
 
-    /// The allowance for its round trip. An unknown one is allowed for only once, in the verdict of a probe.
+    /// How much longer it may be silent because of its round trip. An unknown round trip counts as zero here,
+    /// because the verdict of a probe already adds an assumed one.
     fn measured_allowance(&self) -> Duration {
         allowance(Some(self.round_trip.unwrap_or_default()))
     }
@@ -137,6 +142,7 @@ impl Member {
     }
 
     /// When it is pinged next even if it keeps sending, for a proof of life and a sample of the round trip.
+    /// While the round trip is uncertain, that is sooner, and soonest if no ping is in flight.
     pub(super) fn next_ping(&self, config: &DetectorConfig) -> Time {
         self.pinged_at
             + match (self.round_trips.is_uncertain(), self.round_trips.is_awaiting_ack()) {
@@ -276,7 +282,8 @@ impl MemberTable {
         oldest.is_some_and(|id| self.others.remove(&id).is_some())
     }
 
-    /// Removes the entries of nodes that have been gone for `forget_after`.
+    /// Removes the entries of nodes that have been gone for `forget_after`, except for absent members, which
+    /// may return.
     pub(super) fn forget(&mut self, config: &DetectorConfig, now: Time) {
         let before = self.others.len();
         self.others

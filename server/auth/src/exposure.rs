@@ -32,6 +32,7 @@ impl AccessControl {
             ];
             let sources: Vec<String> = sources.into_iter().flatten().collect();
             let sentence = format!("authentication is on ({}); {rest}", sources.join(", "));
+            // Peers prove themselves by a token or by a TLS certificate. With neither, no ring can form.
             let tokens = users.peer_tokens();
             if tokens.is_empty() && tokens.is_required() && !self.has_tls {
                 let sentence = format!("{sentence}; nodes need a token to form a ring: {NO_TOKEN_FIX}");
@@ -45,6 +46,7 @@ impl AccessControl {
             return quiet("authentication is off: any local client has full access".to_owned());
         }
         let fix = "--root-token-file FILE or --users FILE turns it on";
+        // By default, only private addresses are served. `--trusted-networks` adds others.
         if self.sources != Sources::default() {
             let networks = "a private network or from --trusted-networks";
             return quiet(format!(

@@ -1,8 +1,10 @@
 //! Sets or deletes an unlocked key in one transaction, without reading it first. Such writes never conflict.
 //!
-//! Nested comparisons make the decisions that a draft would. For example, a set requires that the key has no
-//! lock record. It then writes the key if the value differs, and otherwise only compares the meta record. If
-//! the key is locked, or only its meta record differs, nothing is applied, and the caller uses a draft.
+//! Beside its value, a key may have a *lock record* while a session holds it, and a *meta record* with its
+//! flags and the count of its locks (`layout`). Nested comparisons make the decisions that a draft would. For
+//! example, a set requires that the key has no lock record. It then writes the key if the value differs, and
+//! otherwise only compares the meta record. If the key is locked, or only its meta record differs, nothing is
+//! applied, and the caller uses a draft.
 //!
 //! Invariant: the transaction has the effect that a draft of the operation would have, or it has none and
 //! says so.
@@ -28,6 +30,7 @@ pub async fn write<B: Backend>(backend: &B, operation: &Operation) -> Result<Opt
     Ok(edited.and_then(|edited| outcome(&operation.verb, &edited.txn?)))
 }
 
+/// The transaction for a set, a compare-and-set or a delete. `None` if the operation needs a draft.
 fn transaction(Operation { key, verb }: &Operation) -> Option<Txn> {
     let mut compares = vec![absent(Kind::Lock.of(key))];
     let success = if let Verb::Set(content) = verb {
@@ -94,6 +97,7 @@ fn absent(key: Key) -> Compare {
     equal(key, CompareOperand::Version(0))
 }
 
+/// The result of the first operation, if that is a nested transaction.
 fn first_branch(result: &TxnResult) -> Option<&TxnResult> {
     if let TxnOpResult::Txn(nested) = result.results.first()? { Some(nested) } else { None }
 }

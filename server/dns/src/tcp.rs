@@ -51,6 +51,7 @@ async fn serve_connection(stream: TcpStream, responder: &Responder) -> io::Resul
         let reserve = |bytes| {
             account.reserve(Class::Requests, bytes).map_err(|report| io::Error::other(report.message))
         };
+        // The queries end after a timeout, an error, a lack of memory, or a message that is no query.
         let message = timeout(IDLE_TIMEOUT, read_message(&mut reader, &reserve)).await.ok()?.ok()?;
         Some(((Query::parse(&message)?, account.clone()), (reader, account)))
     });
@@ -63,6 +64,7 @@ async fn serve_connection(stream: TcpStream, responder: &Responder) -> io::Resul
         })
         .buffer_unordered(PIPELINE_DEPTH_MAX);
     let mut responses = pin!(responses);
+    // A response that cannot be built or has no memory is `None`, and closes the connection.
     while let Some(Some((framed, _grant))) = responses.next().await {
         timeout(IDLE_TIMEOUT, writer.write_all(&framed)).await??;
     }

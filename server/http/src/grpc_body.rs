@@ -1,5 +1,5 @@
-//! The body of a gRPC request on the slow path, which reserves memory for each message before tonic decodes
-//! it.
+//! The body of a gRPC request that does not take the fast path. It reserves memory for each message before
+//! tonic decodes it.
 
 use crate::body::ClientBody;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use service::limits::TRANSACTION_BYTES_MAX;
 use tonic::Status;
 
 /// A gRPC request body. tonic decodes a message as soon as its last frame arrives, so that frame of a large
-/// message is held back until the call is offloaded.
+/// message is held back until the call is *offloaded*: moved to a blocking thread.
 pub struct GrpcRequestBody {
     body: ClientBody,
     framing: Framing,
@@ -58,6 +58,7 @@ impl GrpcRequestBody {
         let mut bytes = self.framing.missing_bytes().map_or(0, |_| message_cost(self.framing.length()));
         let completed_bytes = self.framing.advance(data, |length| {
             bytes += message_cost(length);
+            // The `min` leaves out a message that is too long, which costs nothing.
             self.buffer_bytes = self.buffer_bytes.max(length.min(bytes));
             if is_large(length) {
                 self.body.account.charge_to_uploads();
@@ -67,6 +68,8 @@ impl GrpcRequestBody {
         completed_bytes
     }
 
+    /// Reserves `unpaid_bytes`. For a message that is still arriving, no history is discarded, because the
+    /// rest may never come. `resize_ahead` may then take only the memory of tonic's buffer.
     fn poll_pay(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Diagnostic>> {
         let Some(bytes) = self.unpaid_bytes else { return Poll::Ready(Ok(())) };
         let (all_bytes, is_arriving) = (bytes.max(self.buffer_bytes), self.framing.missing_bytes().is_some());
@@ -76,6 +79,7 @@ impl GrpcRequestBody {
         };
         ready!(self.room.poll(&self.body.account, context, resize))?;
         self.unpaid_bytes = None;
+        // The rest of the message is reserved now, so the connection must not refuse it when it arrives.
         self.body.set_prepaid(self.framing.missing_bytes().unwrap_or(0).min(bytes));
         Poll::Ready(Ok(()))
     }
@@ -144,6 +148,7 @@ impl HttpBody for GrpcRequestBody {
                 return Poll::Ready(None);
             };
             if !data.is_empty() {
+                // The completed messages count towards the work by which `needs_offload` decides.
                 add_cost(self.measure(&data));
                 self.held = Some(data);
             }

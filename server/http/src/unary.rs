@@ -112,8 +112,8 @@ impl Responder {
         core.submit(&account, request, parent, timeout, Box::new(done));
     }
 
-    /// Reserves `value_bytes`, and sends a framed message that `encode` builds on another thread. It may
-    /// resize the grant.
+    /// Reserves `value_bytes`, and sends a framed message that `encode` builds on another thread. `encode`
+    /// may resize the grant.
     pub fn encode_and_send(
         mut self,
         value_bytes: usize,
@@ -143,6 +143,7 @@ impl Responder {
             // The values exist twice until the message is encoded.
             let _encoding = account.as_ref().map(|account| account.force(Class::Responses, value_bytes));
             let message = make().map_err(E::into)?;
+            // If memory is short, freed memory returns to the system before the encoding takes more.
             account.iter().for_each(Account::trim_before_copying);
             Ok(framed(&message))
         });
@@ -172,6 +173,7 @@ impl Responder {
 
     /// Sends a message that consists of several buffers. It is charged until the client has read the last.
     pub fn send_parts<const N: usize>(mut self, mut parts: [Bytes; N]) {
+        // The call is answered, so the account releases all that it holds for the call, except grants.
         self.account.settle();
         let bytes = parts.iter().map(Bytes::len).sum();
         if self.grant.bytes() >= bytes / 2 {
@@ -214,6 +216,7 @@ impl Responder {
                 // Any reset counts, and so does a closed connection.
                 () = poll_fn(|context| match &mut self.destination {
                     Destination::Stream(respond) => respond.poll_reset(context).map(drop),
+                    // A packed call has no stream of its own that the client could reset.
                     Destination::Packed(_) => Poll::Pending,
                 }) => {}
             }
@@ -224,6 +227,8 @@ impl Responder {
     /// handler must start no task, and end by itself.
     pub fn run_here<T: Message>(self, handler: impl Future<Output = Result<T, Status>> + Send + 'static) {
         let account = self.account.clone();
+        // The timeout can only extend the node's own limit on the call's wait for slots, so zero has no
+        // effect.
         account.set_deadline(self.timeout.unwrap_or_default());
         let call = Box::pin(async move {
             let response = handler.await?;
@@ -241,7 +246,8 @@ impl Responder {
         });
     }
 
-    /// Begins a response of several messages, each of which must be attached to the account.
+    /// Begins a response of several messages. The caller must charge each of them to the account. This fails
+    /// for a packed call, which has only one result.
     pub fn into_stream(self) -> Result<SendStream<Bytes>, h2::Error> {
         self.into_stream_with(HeaderMap::new())
     }

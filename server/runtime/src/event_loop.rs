@@ -97,6 +97,7 @@ struct LoopState {
     refused: Vec<RequestId>,
     tracer: Option<Tracer>,
     meter: IterationMeter,
+    /// Watches the process's resident size, and decides when to defragment and to shrink queues.
     resident: ResidentWatch,
     request_last: u64,
     /// The core's messages to its own node, which it gets in a later iteration.
@@ -211,10 +212,11 @@ impl EventLoop {
                             .core
                             .prefetch(&messages.as_slice()[..messages.len().min(PREFETCHED_MESSAGES_MAX)]);
                     }
-                    // It is examined in place. A message that is borrowed after a move would be copied once
-                    // more.
+                    // The message is examined in place. One that is borrowed after a move would be copied
+                    // once more.
                     let next = &messages.as_slice()[0];
                     self.0.peers.traffic().received(MessageKind::of(next));
+                    // From another ring, the core accepts only a few messages, such as a request to join.
                     let is_accepted = state.core.accepts(ring, next);
                     let trace = traces.next_if(|(traced, _)| *traced == i);
                     if !is_accepted {
@@ -258,12 +260,14 @@ impl EventLoop {
         self.schedule_iteration();
     }
 
-    /// Takes a request. The caller has just read the clock.
+    /// Starts a request, or queues it for its tenant's turn. The caller has just read the clock.
     fn submit(&self, submission: Submission, handler: ReplyHandler) {
         let (Submission { request, tenant, parent, began, waited, unread, timeout }, now) =
             (submission, self.cached_now());
         self.0.admission.borrow_mut().record_requests(now, 1);
         let operation = operation_kind(&request);
+        // This samples the request for the statistics of hot keys. `compared` is a key that a failed
+        // comparison would be blamed on.
         let compared =
             operation.and_then(|kind| key_sampling::record_keys(&self.0.recent.hot, &request, kind));
         let state = &mut *self.0.state.borrow_mut();
@@ -282,6 +286,7 @@ impl EventLoop {
         let waiter = ReplyWaiter { handler, place: None, began, unread, operation, deadline, span, compared };
         let tenant = tenant.filter(|_| takes_turns(&request, operation));
         match tenant {
+            // `arrive` is false if the operation has to wait, and `push` if the tenant's queue is full.
             Some(tenant) if !state.fair_queue.arrive(now, tenant) => {
                 state.waiters.insert(id, waiter);
                 if !state.fair_queue.push(began, tenant, id, request) {
@@ -335,6 +340,7 @@ impl EventLoop {
             armed.take_if(|at| has_fired || *at <= now);
             // An early wakeup is cheaper than re-arming in every iteration, unless iterations are rare.
             let may_set = sets.front().is_none_or(|set| now.since(*set) >= EARLY_MIN);
+            // An alarm that is set for `at` is re-armed if `due` is before that, or far enough after it.
             let is_early = |due: Time, at: Time| due < at || due.since(at) >= EARLY_MIN && may_set;
             // Timeouts in the same millisecond share one iteration.
             let step_us = if inner.state.borrow().core.needs_exact_timeout() { 1 } else { 1000 };
@@ -424,6 +430,7 @@ impl EventLoop {
         let budget = inner.peers.budget();
         inner.peers.set_ring_level(state.core.ring_level());
         inner.peers.forwarded.retain(|operation| state.core.is_operation_pending(operation));
+        // The budget learns what the core uses, and the core what the rest of the process needs.
         let external = budget.exchange_usage(state.core.memory_usage());
         state.core.set_external_memory(external);
         let is_defragmenting = state.resident.poll(now, &mut *state.core, budget);
@@ -441,6 +448,8 @@ impl EventLoop {
         }
 
         let has_work = has_started || is_defragmenting || !state.to_self.is_empty();
+        // `end_iteration` wakes connections that wait for admission, and is true if that needs another
+        // iteration.
         if inner.admission.borrow_mut().end_iteration() || has_work {
             inner.is_due.set(true);
         }
@@ -459,6 +468,8 @@ impl EventLoop {
         state.transport.stage(to, message, trace);
     }
 
+    /// Ends a request with the core's reply. If its deadline has passed, it has no handler and was answered
+    /// then.
     fn complete(&self, now: Time, id: RequestId, reply: Reply) {
         let Some(waiter) = self.0.state.borrow_mut().remove(now, id) else { return };
         let Some(handler) = waiter.handler else { return };

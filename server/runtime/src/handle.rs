@@ -39,6 +39,7 @@ pub struct QueuedRequest {
     pub reply: ReplySender,
 }
 
+/// A reply with the grant for its memory, or the budget's refusal.
 type ChargedReply = Result<(Reply, Grant), Diagnostic>;
 
 /// Passes a reply to its caller.
@@ -98,9 +99,11 @@ impl PendingReply {
     pub async fn answer(self) -> Result<Reply, HandleError> {
         let charged = self.0.await.map_err(|_| HandleError::NotAnswered)?;
         let (reply, grant) = charged.map_err(HandleError::over_budget)?;
-        // The caller will convert the reply, which may be slow.
+        // The caller will convert the reply, which may be slow, so a large one moves the call to another
+        // thread.
         offload::charge(offload::reply_bytes(&reply)).await;
         drop(grant);
+        // If the call's protocol expands values into trees, this reserves the memory for those.
         self.1.hold_reply(&reply).map_err(HandleError::over_budget)?;
         Ok(reply)
     }
@@ -108,7 +111,8 @@ impl PendingReply {
 
 impl NodeHandle {
     /// Creates a handle and the queue that the event loop reads. The queue holds `capacity` requests; further
-    /// callers wait (backpressure).
+    /// callers wait (backpressure). The handle has `Caller::default()`, which is the node itself with all
+    /// permissions.
     pub fn channel(capacity: usize) -> (NodeHandle, mpsc::Receiver<QueuedRequest>) {
         let (calls, queue) = mpsc::channel(capacity);
         (NodeHandle { calls, caller: Caller::default(), account: Account::default() }, queue)

@@ -51,13 +51,15 @@ pub(crate) fn to_proto(s: &NodeStatus, disk: Option<&DiskStats>) -> v1::Durabili
     }
 }
 
-/// Whether memory-only nodes can be a partition's quorum in a ring with these numbers of nodes.
+/// Whether memory-only nodes can be a partition's quorum in a ring with these numbers of nodes. They hold
+/// replicas only while there are fewer durable nodes than replicas.
 fn can_be_volatile(durable: usize, memory: usize, replicas: usize) -> bool {
     let members = replicas.min(durable + memory);
     durable < replicas && memory > members / 2
 }
 
-/// Why this durable node should not leave, if a restart of all nodes could then lose writes.
+/// The error for a durable node without which a restart of all nodes could lose writes. `None` if this node
+/// may leave.
 pub(crate) fn leave_refusal(own: &NodeStatus, members: &[MemberView]) -> Option<Diagnostic> {
     // An absent durable member keeps its replicas.
     let stays = |m: &&MemberView| m.info.state == MemberState::Alive || m.is_absent;
@@ -115,6 +117,7 @@ pub(crate) fn findings(s: &NodeStatus) -> Vec<Finding> {
             d.partitions_damaged
         )));
     }
+    // The recovering replicas include the damaged ones, which have their own finding.
     if d.partitions_recovering > d.partitions_damaged {
         let behind = d.partitions_recovering - d.partitions_damaged;
         out.push(

@@ -21,7 +21,7 @@ use store::usage::Usage;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// A smaller share of all data is not named.
+/// A folder or collection is named only if it has at least all data divided by this.
 const SHARE_DIVISOR: u64 = 20;
 const NAMED_MAX: usize = 5;
 /// A folder with most of the data is divided into its own folders, down to this level.
@@ -62,6 +62,7 @@ impl Api {
             return Vec::new();
         }
         let asked_at = Instant::now();
+        // The lock is held during a measurement, so that concurrent callers share its result.
         let (parts, current_until) = &mut *self.administration.largest.0.lock().await;
         // In an outage, `status` must not wait for other members.
         let is_outage = s.members_suspected > 0 || s.partitions_without_quorum > 0;
@@ -69,6 +70,7 @@ impl Api {
             let (node, began) =
                 (self.for_call(Account::of_node(&self.info.budget), Caller::default()), Instant::now());
             let mut measured = Vec::new();
+            // After a timeout or a failure, the parts that were found so far are used (invariant 2).
             _ = timeout(TIME_MAX, node.measure_largest(&mut measured)).await;
             measured.sort_by_key(|part| Reverse(part.bytes));
             (*parts, *current_until) = (measured, Some(Instant::now() + REUSE_FACTOR * began.elapsed()));
@@ -119,6 +121,8 @@ impl Api {
         let (prefix, delimiter) = (prefix.to_owned(), delimiter.to_owned());
         let mut query =
             ScanQuery { prefix, delimiter, shows: Shows::Usage, limit: usize::MAX, ..ScanQuery::default() };
+        // `loose` adds up the keys in no folder. `last` is the latest folder, which the next page may
+        // continue.
         let (mut loose, mut last) = (Usage::default(), None::<(Key, Usage)>);
         loop {
             let page = self.scan(&query).await.ok()?;

@@ -164,13 +164,14 @@ impl Api {
         }
     }
 
-    /// Reads a key whose transaction may have committed. A plain read waits for the outcome but returns no
-    /// TTL, and a replica reports the TTL of the new value only after the lock is released. So this
-    /// alternates between both reads until they fit together.
+    /// Reads a key that `query_keys` has found `locked` by a transaction, which may have committed.
+    /// `read_value` waits for the outcome but returns no TTL, and `query_keys` reports the TTL of the new
+    /// value only after the lock is released. So this alternates between both reads until they fit together.
     async fn read_locked(&self, key: &str, locked: &KeyInfo) -> Result<Option<PlainEntry>, ApiError> {
         let (began, deadline) = (Instant::now(), self.info().settings.core.operation_deadline);
         while began.elapsed() < deadline {
             let Some(entry) = self.read_value(key, None).await?.value else { return Ok(None) };
+            // The value is still the one from before the lock, so its TTL is known.
             if entry.version == locked.version {
                 return Ok(Some(PlainEntry { ttl: locked.ttl.map_or(Ttl::Never, Ttl::Remaining), ..entry }));
             }
@@ -204,6 +205,8 @@ impl Api {
         }
     }
 
+    /// Reads keys with their TTLs and locks. The inner error is the core's failure, which the caller
+    /// explains.
     pub(crate) async fn query_keys(
         &self,
         query: KeyQuery,
@@ -223,6 +226,7 @@ impl Api {
         }
     }
 
+    /// Submits a read, and returns its reply with its age, which is zero unless the read was stale.
     pub(crate) async fn request_with_age(&self, request: Request) -> Result<Stale<Reply>, ApiError> {
         let reply = self.handle.request(request).await.map_err(closed)?;
         if let Reply::Stale { age, read } = reply {

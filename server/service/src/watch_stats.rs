@@ -1,4 +1,5 @@
-//! What the watches of every change at this node have done, for metrics and the dashboard.
+//! Statistics of this node's *watches of every change*, for metrics and the dashboard. Such a watch reads a
+//! rule's history (`documents::change_watch`), and sends its events in batches.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -16,6 +17,7 @@ const COUNTED_WAIT_MIN: Duration = Duration::from_secs(1);
 /// How far a watch is behind.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lag {
+    /// The lag that came with its last batch.
     of_last_batch: Duration,
     /// When that batch was made, while it has changes and the connection has no room for it.
     waiting_since: Option<Instant>,
@@ -35,9 +37,12 @@ pub struct ChangeWatchStats {
     open: Mutex<BTreeMap<u64, (Scope, Lag)>>,
     /// For each open watch of whole transactions, whether its copy is consistent, and its memory.
     assemblies: Mutex<BTreeMap<u64, (bool, usize)>>,
+    /// How many were ever opened, which is also the id of the next one.
     opened: AtomicU64,
     events: AtomicU64,
+    /// The collections that were listed again, because their history lacked changes.
     gaps: AtomicU64,
+    /// The watches that have ended because they had missed changes.
     pub(crate) lost: AtomicU64,
 }
 
@@ -87,6 +92,8 @@ impl ChangeWatchStats {
 }
 
 impl OpenWatch {
+    /// Counts a batch. If it has events or a lag, the wait for the connection adds to the lag until
+    /// `end_wait`.
     pub(crate) fn record(&self, events: usize, gaps: usize, lag: Duration) {
         self.stats.events.fetch_add(ring::to_u64(events), Ordering::Relaxed);
         self.stats.gaps.fetch_add(ring::to_u64(gaps), Ordering::Relaxed);

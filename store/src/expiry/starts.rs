@@ -125,6 +125,8 @@ impl Records {
 
     /// Notes the event of the entry at `index`, which was just applied. Its client had sent it by `time_ms`.
     pub fn note_ttl_event(&mut self, event: TtlEvent, index: Index, time_ms: i64) {
+        // The earlier times are void after a restore, and needless without TTLs. If there are TTLs, the call
+        // below then starts anew from this entry.
         if event == TtlEvent::Restore || !self.has_ttls() {
             self.forget_ttl_starts();
         }
@@ -178,6 +180,7 @@ impl Records {
     }
 
     /// Takes the times that were stored at `stored_at`, when `index` was the last entry of these records.
+    /// Ages that are out of order are not trusted, so all times then count as unknown.
     pub fn load_ttl_ages(&mut self, index: Index, stored_at: Time, ages: &TtlAges) {
         let before = |age_ms| event_time_ms(stored_at).saturating_sub(signed(age_ms));
         let version = self.version_at(index);

@@ -313,6 +313,7 @@ fn evaluate<P: LedPartition>(
     for ((accesses, led), predictions) in participants().zip(&predictions) {
         let mut writes = Vec::with_capacity(accesses.keys.len());
         for (accessed, predicted) in accesses.keys.iter().zip(predictions) {
+            // An absent key is read with the version of the partition's last deletion.
             let missing = Record { version: led.records().removed.max(predicted.removed), value: None };
             let read = accessed.wants_value.then(|| predicted.record.map_or(missing, RecordRef::to_record));
             match intent_of_access(
@@ -323,6 +324,7 @@ fn evaluate<P: LedPartition>(
             ) {
                 Some(Intent::Keep) => {}
                 Some(intent) => writes.push((accessed.key.clone(), intent)),
+                // This key's operation has failed, and with it the transaction.
                 None => effects.evaluation = Evaluation::Refused,
             }
             effects.reads.extend(read);
@@ -397,6 +399,7 @@ impl Records {
     /// Applies a part of a joint entry. The other parts are applied whatever happens here, so this refuses
     /// nothing.
     pub(super) fn apply_joint(&mut self, version: Index, part: &JointPart) -> CommandResult {
+        // `install` copies `placed` into the events of these writes, for watches of whole transactions.
         if let Some(places) = &part.places {
             self.placed = self.placed_entry(part.tx, places, part.writes.iter().map(|(key, _)| key));
         }
@@ -425,7 +428,7 @@ impl Records {
             None => {}
         }
         let answer = verdict.outcome.to_result();
-        // The lookup drops the acknowledged results.
+        // The lookup also drops the session's results that the coordinator has acknowledged.
         let is_new = self.sessions.lookup(&seq) == SeqStatus::New;
         if !is_new || !self.sessions.record_result(&seq, &answer) {
             self.violate("a joint entry was planned for an operation that had ended");

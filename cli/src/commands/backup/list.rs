@@ -15,6 +15,7 @@ use std::path::Path;
 pub(super) fn run(path: &Path, choice: &BackupChoice, format: Format) -> Result<Output, Diagnostic> {
     let location = stored::location(path)?.unwrap_or_else(|| Location::Directory(path.to_owned()));
     let storage = stored::open(&location)?;
+    // The files of all rings are listed, and `choice` then selects among them.
     let listing = Listing::read(&*storage, None)?;
     let mut backups = listing.restorable(&*storage)?;
     let points = choice.ranges(&*storage, &listing, backups.clone())?;
@@ -37,6 +38,7 @@ pub(super) fn run(path: &Path, choice: &BackupChoice, format: Format) -> Result<
         true => format!("{name} is not marked as verified; 'kvnode backup verify' checks it if you name it"),
         false => format!("{name} is being written, or was interrupted"),
     }));
+    // Each run of a ring's backups that were saved during a fork gets one note.
     let forked = backups
         .chunk_by(|a, b| (a.ring, a.is_forked) == (b.ring, b.is_forked))
         .filter(|run| run[0].is_forked);

@@ -1,6 +1,7 @@
-//! The version of each of many keys, in 24 bytes per key.
+//! The version of each of many keys, in 24 bytes per key, for `import --delete`.
 //!
-//! It keeps a 128-bit fingerprint instead of each name. So no decrypted name has to go to a temporary file.
+//! It keeps a 128-bit fingerprint instead of each name. So the table fits into memory, and the names from an
+//! encrypted backup need not go to a temporary file in plain text.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +13,7 @@ pub(super) struct KeyVersionsBuilder(KeyVersions);
 #[derive(Default)]
 pub(super) struct KeyVersions {
     hashers: [RandomState; 2],
-    /// Ordered by fingerprint.
+    /// Ordered by fingerprint. The versions are atomic, because concurrent batches share the table.
     entries: Vec<([u64; 2], AtomicU64)>,
 }
 

@@ -14,6 +14,7 @@ struct ProcStatus {
     /// The ID in each nested PID namespace, starting with that of `/proc`. `unshare --pid` keeps the outer
     /// `/proc`.
     pids: Vec<i32>,
+    /// The same for its process group.
     groups: Vec<i32>,
     /// In the namespace of `/proc`.
     parent: i32,
@@ -59,7 +60,8 @@ impl Descendants {
         Ok(Descendants { root, depth: own.len() - 1 })
     }
 
-    /// Does nothing, because an orphan stays a descendant.
+    /// Other platforms have to remember the started command to find it once it is orphaned. Here, this does
+    /// nothing, because an orphan stays a descendant.
     pub fn follow(&mut self, _command: Pid) {}
 
     /// All descendants except `excluded` and their descendants, parents first.
@@ -70,6 +72,7 @@ impl Descendants {
         for status in entries.filter_map(|entry| ProcStatus::read(&entry.path())) {
             children.entry(status.parent).or_default().push(status);
         }
+        // The ID in this process's namespace. `/proc` shows 0 for a group that has no ID there.
         let local = |ids: &[i32]| ids.get(self.depth).copied().filter(|id| *id > 0).and_then(Pid::from_raw);
         let (mut found, mut parents) = (Vec::new(), vec![self.root]);
         while let Some(parent) = parents.pop() {

@@ -18,8 +18,9 @@ use std::net::SocketAddr;
 use store::collection::{Op, Relation, Txn};
 use store::{CollectionEdit, Key, LeaseId};
 
-/// The most keys of one transaction, and of one round. Each value has at most [`DETAILS_BYTES_MAX`].
+/// The most keys of one transaction. Each value has at most [`DETAILS_BYTES_MAX`].
 const TXN_KEYS_MAX: usize = 64;
+/// The most deletions, and the most puts, of one `Corrections`. The rest is found in a later round.
 const ROUND_KEYS_MAX: usize = 1024;
 
 /// The conditional writes that bring the copies up to date. Deletions go first and in transactions of their
@@ -37,8 +38,10 @@ fn if_unchanged(key: &str, mod_revision: u64, op: impl FnOnce(Key) -> Op) -> Op 
 }
 
 impl Corrections {
-    /// What this runner has to write for its share of the services.
+    /// What this node has to write. The nodes that run checks divide the services between them
+    /// (`assignment`).
     pub(crate) fn of(view: &View, assignment: &Assignment<'_>) -> Corrections {
+        // A key is `NAME/ADDRESS`, so a name with a slash cannot be published.
         let is_own = |name: &str| !name.contains('/') && assignment.owns(&Id::new(name, ""));
         let mut wanted = BTreeMap::new();
         for name in view.registry.names().filter(|name| is_own(name)) {
@@ -62,6 +65,7 @@ impl Corrections {
         );
         for (key, service) in wanted {
             let old = view.entries.entry(&key).map(|entry| &entry.stored);
+            // A key stays as it is if it is no copy (invariant 2), or a copy that is up to date.
             let is_right =
                 |old: &Details| !old.is_copy || old.tags == service.tags && old.meta == service.meta;
             if old.is_some_and(|old| is_right(&old.record)) || corrections.puts.len() == ROUND_KEYS_MAX {

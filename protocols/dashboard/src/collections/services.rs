@@ -16,6 +16,8 @@ use store::collection::KeyRange;
 const ITEMS_MAX: usize = 500;
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
+/// An instance with the collection and the key that store it. That is a key of `services` (`Origin::Entry`),
+/// or else a record of the registry.
 fn instance_json(instance: &Instance) -> Json {
     let (collection, key) = match instance.origin {
         Origin::Entry => (COLLECTION, instance.id.clone()),
@@ -28,7 +30,8 @@ fn instance_json(instance: &Instance) -> Json {
     json
 }
 
-/// The key by which instances are ordered for paging. Like a key of `services`, it starts with `NAME/`.
+/// The key by which instances are ordered for paging. It starts with `NAME/`, as the IDs of instances do
+/// unless they were registered over HTTP.
 fn position(name: &str, instance: &Instance) -> Key {
     match instance.origin {
         Origin::Entry | Origin::Report => Key::new(instance.id.as_bytes()),
@@ -36,7 +39,8 @@ fn position(name: &str, instance: &Instance) -> Key {
     }
 }
 
-/// One page of the instances whose positions have the request's `prefix`.
+/// One page of the instances whose positions have the request's `prefix`. Here and in `summary`, `more` is
+/// also set if the catalog, whose size is limited, lacks instances of any service (`is_complete(None)`).
 pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let limit = body["instances_max"]
         .as_u64()
@@ -47,6 +51,7 @@ pub(super) async fn instances(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let view = reader.catalog(&span).await.map_err(|e| api_error_json(&e))?;
     // The first `limit + 1` instances by position. The last of them is where the next page starts.
     let mut first = BTreeMap::new();
+    // The prefix may end inside a service's name, or go beyond it and select some of its instances.
     for name in view.names().into_iter().filter(|name| name.starts_with(prefix) || prefix.starts_with(name)) {
         if first.len() > limit
             && first.keys().next_back().is_some_and(|last: &Key| last.as_bytes() < name.as_bytes())

@@ -1,7 +1,8 @@
 //! The server's side of the distribution handshake, in version 5 (JInterface 1.6) and version 6.
 //!
 //! Each side proves that it knows the cookie by hashing it with the other's challenge. Nothing that follows
-//! is encrypted or signed.
+//! is encrypted or signed. A *creation* is Erlang's number that tells the starts of a node with one name
+//! apart.
 
 use crate::erlang::name::{Dialler, NodeNames};
 use crate::erlang::term::{Reader, Writer};
@@ -62,6 +63,8 @@ impl NameMessage<'_> {
     pub(crate) fn parse(message: &[u8]) -> Option<NameMessage<'_>> {
         let (&tag, rest) = message.split_first()?;
         let mut reader = Reader(rest);
+        // Version 5 has a version, 4 bytes of flags and the name. Version 6 has 8 bytes of flags, a creation,
+        // and the name with its length.
         let (flags, name) = match tag {
             b'n' => (reader.bytes(2).and(reader.bytes(4))?, reader.0),
             b'N' => (reader.bytes(8)?, reader.bytes(4).and(reader.sized(2))?),
@@ -104,6 +107,8 @@ pub(crate) async fn accept(
     let hello = NameMessage::parse(&first)
         .ok_or_else(|| invalid("it does not speak Erlang's distribution protocol"))?;
     let (from, to) = (stream.peer_addr()?.ip().to_canonical(), stream.local_addr()?.ip().to_canonical());
+    // A client does not say which name it has dialled, and hangs up on any other, so `for_client` guesses it.
+    // Only an Erlang runtime, unlike a library, sets `SPAWN`.
     let client = Dialler { name: hello.name, is_runtime: hello.flags & SPAWN != 0, from, to };
     let node = LocalNode::new(&names.for_client(&client), creation);
     if node.name.len() > NAME_BYTES_MAX {

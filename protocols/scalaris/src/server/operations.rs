@@ -26,6 +26,7 @@ impl Server {
         let outcome = self.executor().operation(key, operation).await?;
         self.record_latency(began);
         let text = self.api.account().reserve(Class::Responses, outcome.value().map_or(0, json_bytes));
+        // Without memory for the value's JSON, `is_refused` gives the response the HTTP status 507.
         let _text = text.inspect_err(|_| self.is_refused.store(true, Ordering::Relaxed))?;
         outcome_json(&outcome).map_err(unrepresentable_error)
     }
@@ -40,7 +41,8 @@ impl Server {
             for (outcome, (key, _)) in self.executor().run_concurrently(some).await.into_iter().zip(some) {
                 let outcome = as_outcome(outcome, key);
                 bytes += outcome.value_bytes();
-                // The other operations were applied, so only this result reports that it cannot be returned.
+                // The operations have run already, so a value that is too large or has no JSON form fails
+                // only its own result, and not the whole call.
                 results.push(if bytes > VALUES_BYTES_MAX {
                     omitted_result()
                 } else {

@@ -111,7 +111,10 @@ pub(super) struct Sender {
     classes: PerClass<ClassState>,
     /// For the link's task, which returns each result to [`Sender::on_encoded`].
     pub(super) jobs: Vec<EncodeJob>,
+    /// The write buffer.
     frames: FrameBuffer,
+    /// How many unsent bytes the socket may hold. It adapts to the link's speed, and sets the fragments'
+    /// size.
     unsent_limit: UnsentLimit,
     /// Whether the socket has not taken all of the last write. The rest is in `frames`, or in the TLS
     /// session.
@@ -120,6 +123,7 @@ pub(super) struct Sender {
     full_at: Instant,
     opened_at: Instant,
     pub(super) written_at: Instant,
+    /// Now and then pads a write to a full packet, to detect a path that drops such packets.
     padding: Padding,
     /// The bytes written since the last report, which tells the core the link's backlog and progress.
     unreported_bytes: usize,
@@ -181,6 +185,7 @@ impl Sender {
         bypasses
     }
 
+    /// Queues a message, or drops it if the peer's protocol does not have it.
     pub(super) fn push(&mut self, mut message: Message, wire_bytes: usize, attachment: Attachment) {
         if !message.adapt_to(self.protocol) {
             return;
@@ -228,6 +233,7 @@ impl Sender {
             self.unreported_bytes += written_bytes;
             self.is_report_due |= now - self.reported_at >= REPORT_INTERVAL;
         }
+        // A socket that was full and has taken nothing keeps the time at which it became full.
         if self.is_full && (written_bytes > 0 || !was_full) {
             self.full_at = now;
         }
@@ -242,6 +248,7 @@ impl Sender {
         })
     }
 
+    /// The time on the queue's clock, which starts with the connection.
     fn time(&self, now: Instant) -> Time {
         Time(0) + (now - self.opened_at)
     }
@@ -273,8 +280,9 @@ impl Sender {
         }
     }
 
-    /// Takes the next batch of a class from the queue. A short one goes straight into the write buffer, and
-    /// any other becomes a frame that is written in fragments.
+    /// Takes the next batch of a class from the queue. Control and small messages go straight into the write
+    /// buffer, and so does an uncompressed batch of at most half the unsent limit. Any other batch becomes a
+    /// frame that is written in fragments.
     fn begin_batch(&mut self, now: Instant, class: Class, peers: &Peers) {
         let batch =
             self.queue.begin(self.time(now), class).expect("an idle class has a turn only if it has a batch");

@@ -29,6 +29,8 @@ impl Api {
         end: &ChainEnd,
         since: CutPosition,
     ) -> Result<bool, ApiError> {
+        // The ring's records, such as its users, are in a link's header, so they are compared separately from
+        // the keys. `false` means that the backup is not partial, and needs their current state.
         let (end, records) = (end.clone(), self.ring_records_for_backup(false).await?);
         let bytes = records.len();
         if offload::convert_if_large(self.account(), bytes, move || !end.has_ring_records(&records)).await {
@@ -65,6 +67,7 @@ impl Api {
             let BackupReply::Changes { changes, left_ms, is_last } = reply else {
                 return Err(mismatch(reply));
             };
+            // After the last page, the core releases the cut by itself.
             cut.is_read = is_last;
             if is_last || !changes.is_empty() {
                 return Ok((changes, expiry_times(left_ms), is_last));
@@ -89,6 +92,8 @@ impl Api {
                 writer.write_expiring(&changes, &expiries).map(|()| writer)
             });
             writer = written.await.map_err(|e| e.diagnose("the delta"))?;
+            // The size of a delta is not known in advance, so the entries so far also serve as the expected
+            // total.
             let count = writer.counts().total();
             if is_last {
                 return to.send(writer.finish(), count, count).await;

@@ -57,8 +57,9 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Another node takes the turn, or finishes a promotion, when the record has not changed for this long.
+/// Another node takes the turn when the turn's record has not changed for this long.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(8);
+/// Another node finishes a promotion when the `StandbyRecord` has not changed for this long.
 const PROMOTION_TAKEOVER_AFTER: Duration = Duration::from_secs(2);
 /// A node that has failed leaves the turn to the others for this long.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(2);
@@ -136,6 +137,7 @@ pub async fn run(api: Api, new_setting: Option<oneshot::Sender<()>>) {
 struct StandbyNode<'a> {
     api: &'a Api,
     settings: &'a StandbySettings,
+    /// The thread that reads from the source.
     worker: Worker,
     /// A second thread, for `verify_skipped`.
     verifier: Worker,
@@ -160,6 +162,7 @@ impl StandbyNode<'_> {
                 }
             }
             let step = record.as_ref().and_then(|record| Some(record.demotion.as_ref()?.step));
+            // A promoted ring has nothing to follow until it has been demoted.
             if is_promoted && step != Some(DemotionStep::Done) {
                 continue;
             }
@@ -172,6 +175,7 @@ impl StandbyNode<'_> {
                     if record_seen.age(&records, StandbyRecord::KEY) < PROMOTION_TAKEOVER_AFTER {
                         continue;
                     }
+                    // The promotion has stalled. With `None`, this only takes its remaining steps.
                     self.api.complete_promotion(None).await.map(drop)
                 }
                 // Without a record, the ring is an ordinary open one, or is new and still closed.
@@ -185,7 +189,7 @@ impl StandbyNode<'_> {
                     continue;
                 }
                 None if !status.availability.is_restore_begun => self.close_partitions().await,
-                // An operator is restoring the ring.
+                // An operator is restoring the ring: unlike a standby's loading, that has recorded a tenure.
                 None if tenure::of(ring, &records) != Tenure::first(ring) => continue,
                 None | Some(Promotion::NotAsked) => self.try_turn(&status, &records, &mut turn_seen).await,
             };
@@ -210,6 +214,7 @@ impl StandbyNode<'_> {
                 Err(error) if own.is_none() => return Err(own_backups::mention(&api, error)),
                 listed => listed?,
             };
+            // Two copies of the source have saved there, and the newest backup may be of either.
             newest.fork.clone().map_or(Ok(()), Err)?;
             own_backups::check(&api, &settings, (&source, &newest), own)?;
             source.header(&newest.links[0].name).map(|_| newest.ring)
@@ -224,6 +229,7 @@ impl StandbyNode<'_> {
         // An operator may have begun a restore meanwhile.
         let availability = self.api.node_status().await.map_err(diagnostic)?.availability;
         if availability.awaits_restore && !availability.is_restore_begun {
+            // An empty stage 0 marks the partitions as those of a standby. It has no versions to exceed.
             self.api.take_standby_step(0, StandbyStep::Reset { first_version: 0 }).await?;
         }
         self.api.administration.standby.set_problem(None);
@@ -237,6 +243,7 @@ impl StandbyNode<'_> {
         let record = StandbyRecord { source: Some(source.0), stage, ..StandbyRecord::default() };
         let destination = self.settings.location.to_string();
         let turn = Turn { term: Turn::read(read).term.saturating_add(1), destination, ..Turn::default() };
+        // This is false if the record has changed since it was read. The next poll then looks again.
         if record.replace(self.api, read, vec![turn.to_write(), last_backup_deletion()]).await? {
             info!(%source, "the demoted ring has become a standby");
         }
@@ -244,6 +251,9 @@ impl StandbyNode<'_> {
         Ok(())
     }
 
+    /// Takes the turn if it is free, was abandoned or was this node's. Then follows the source, until the
+    /// follower ends or the turn cannot be renewed. `seen` measures how long the turn's record has been
+    /// unchanged.
     async fn try_turn(
         &mut self,
         status: &NodeStatus,

@@ -88,7 +88,8 @@ impl WaitQueue<'_> {
         Key::new(&[self.name, format!("/{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat())
     }
 
-    /// Adds a lease. A lease has one entry per queue, so an existing entry keeps its place.
+    /// Adds a lease. A lease has one entry per queue, so an existing entry keeps its place, and gets the new
+    /// value.
     pub async fn enqueue(&self, lease: LeaseId, value: &Value) -> Result<QueueEntry, CollectionError> {
         // A create revision of 0 makes the put conditional on the key being absent.
         let mut entry = QueueEntry { key: self.key(lease), lease, create_revision: 0 };
@@ -125,7 +126,7 @@ impl WaitQueue<'_> {
             ..RangeQuery::of(self.span())
         };
         let earlier = self.collections.range(self.collection, &earlier).await?;
-        // No earlier entry can appear between the two reads.
+        // No earlier entry can appear between the two reads, because a new key gets a higher create revision.
         let Some(revision) = self.confirm(entry).await? else { return Ok(QueuePosition::Lost) };
         Ok(match earlier.items.into_iter().next() {
             Some(item) => QueuePosition::Behind(Predecessor { key: item.key, revision: earlier.revision }),
@@ -145,7 +146,8 @@ impl WaitQueue<'_> {
         }
     }
 
-    /// Waits until a key is deleted after `revision`, or until the history can no longer tell.
+    /// Waits until a key is deleted after `revision`, or until the history can no longer tell, as after a
+    /// compaction (a `Store` error). The watch needs no previous values.
     async fn await_deletion(&self, key: Key, revision: u64) -> Result<(), CollectionError> {
         let mut watch =
             self.collections.watch(self.collection, KeyRange::one(key), Some(revision + 1), false).await?;

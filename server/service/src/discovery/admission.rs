@@ -1,6 +1,6 @@
-//! Admits growth of the registry. Its leader cannot tell a registration from a change of health, so its quota
-//! is enforced here too. The registry holds *registrations* of instances and *reports* on the states of
-//! checks, and each kind has its own limit of memory.
+//! Admits growth of the registry, at the gateway. The registry's leader cannot tell a registration from a
+//! change of health, so its quota is enforced here too. The registry holds *registrations* of instances and
+//! *reports* on the states of checks, and each kind has its own limit of memory.
 //!
 //! Invariants:
 //! 1. A deletion or a change of health is never refused.
@@ -24,8 +24,8 @@ use store::{CollectionEdit, Key};
 /// What a lease without a key counts.
 const EMPTY_LEASE_BYTES: u64 = 256;
 
-/// Checks that a registration fits, if the registry's memory has `free_bytes` left. `node` has the node's
-/// permissions.
+/// Checks that a registration fits, if the registry's memory has `free_bytes` left. Its own size is not
+/// counted. `node` has the node's permissions.
 pub async fn admit_registration(
     node: &Collections,
     caller: &Caller,
@@ -47,6 +47,7 @@ impl Admission for Catalog {
     }
 }
 
+/// Checks a client's own edit of the registry, against the limit for reports.
 async fn admit_edit(
     node: &Collections,
     caller: &Caller,
@@ -55,10 +56,12 @@ async fn admit_edit(
 ) -> Result<(), CollectionError> {
     let registry = catalog.sync_registry().await.map_err(|error| refused(error.diagnostic().clone()))?;
     let added_bytes = edit.txn().map(|txn| growth_bytes(&registry, txn));
+    // It only deletes, or changes health (invariant 1).
     if added_bytes == Some(0) {
         return Ok(());
     }
     let usage = &registry.report_usage;
+    // A user that may write the whole registry is limited only by the quota.
     if caller.may(Permission::WriteIn(&Key::new(REGISTRY.as_bytes()), Scope::All)) {
         return Room::read(node, usize::MAX).await?.check(0);
     }

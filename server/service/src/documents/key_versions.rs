@@ -44,7 +44,8 @@ impl Api {
         limit: usize,
     ) -> Result<(SummaryPage, bool), ApiError> {
         let (limit, mut all) = (page_keys(limit), SummaryPage::default());
-        // Where the next page begins. It can be inside a revision, whose summary then spans two pages.
+        // Where the next page begins: a revision, a sub-revision and a key. It can be inside a revision,
+        // whose summary then spans two pages.
         let mut place = (if before == 0 { u64::MAX } else { before }, 0, Key::new(b""));
         loop {
             // Two more summaries than are lacking: the page's first may only continue the last one so far,
@@ -64,10 +65,13 @@ impl Api {
             all.compacted = page.compacted;
             let is_large = all.summaries.len() > 1 && all.wire_bytes() >= PAGE_BYTES_MAX;
             if all.summaries.len() > limit || is_large {
+                // The last summary may be incomplete, so it is always dropped.
                 all.summaries.truncate(limit.min(all.summaries.len() - 1));
                 return Ok((all, true));
             }
             let Some(next) = page.next else { return Ok((all, false)) };
+            // A page does not advance into the revision of a deferred deletion until its tombstones are
+            // stored.
             if next == place {
                 tokio::time::sleep(DELETION_WAIT).await;
             }

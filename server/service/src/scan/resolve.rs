@@ -23,7 +23,8 @@ pub(super) fn found_item(item: CollectionItem, ttl: Option<Duration>) -> Found {
 }
 
 impl Api {
-    /// Reads and filters a key. The result is `None` unless it exists and matches.
+    /// Reads and filters a key, in a collection at the scan's `revision`. The result is `None` unless the key
+    /// exists and matches. A read that is not stale has the age zero.
     pub(super) async fn resolve(
         &self,
         query: &ScanQuery,
@@ -54,6 +55,8 @@ impl Api {
         {
             read.value = None;
         }
+        // The key belongs at this place of the order only if the value that was read has that rank. A replica
+        // may offer a locked key under two ranks: that of its value, and that of its write intent.
         if let (Some(field), Some(found)) = (&query.order_by, &mut read.value) {
             if self.has_rank(field, found, &entry).await {
                 found.item.key = entry;
@@ -108,6 +111,7 @@ impl Api {
             Ok(Stale { value: mut page, age }) if page.found.iter().all(|found| !found.is_unresolved) => {
                 Ok(Stale { value: page.found.pop(), age })
             }
+            // The key is locked, or the ring does not support this scan yet, so the whole value is read.
             Ok(_) | Err(Failure::UpgradeNotFinished) => self.read_entry(name, staleness).await,
             Err(f) => Err(failure(&f, key)),
         }

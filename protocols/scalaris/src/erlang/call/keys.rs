@@ -1,4 +1,5 @@
-//! The modules `api_tx`, `api_txc` and `api_rdht`.
+//! Parses Erlang clients' calls of Scalaris' modules `api_tx`, `api_txc` and `api_rdht`. A *log* is a
+//! transaction log.
 
 use super::{natural, text};
 use crate::api::executor::{DELETE_TIMEOUT_MS, check_length};
@@ -130,6 +131,7 @@ impl Parser {
             Request::Operation(key, operation) => Ok((key, operation)),
             Request::Commit => Err(malformed("{commit} is not allowed in req_list_commit_each")),
         };
+        // A `Single` can take the fast path.
         if requests.len() == 1
             && let Some(only) = requests.next()
         {
@@ -167,6 +169,7 @@ impl Parser {
     ) -> Result<(String, Operation), ApiError> {
         let (key, arguments) = arguments.split_first().ok_or_else(unknown_request)?;
         let key = self.key(*key)?;
+        // An operand of the wrong type becomes `None`. That fails only its operation, and not the whole call.
         let edit = match (name, arguments) {
             ("read", []) => return Ok((key, Operation::Read)),
             ("read", [selector]) => return Ok((key, Operation::ReadPart(part(*selector)?))),
@@ -190,6 +193,7 @@ impl Parser {
         Ok((key, Operation::Edit(edit)))
     }
 
+    /// Converts a key, after reserving twice its encoded size from the call's memory.
     fn key(&mut self, key: Term<'_>) -> Result<String, ApiError> {
         self.decoder.reserve(2 * key.as_bytes().len())?;
         text(key, "a key")
@@ -233,6 +237,7 @@ impl Parser {
     }
 }
 
+/// Parses the selector of a partial read. Numbers beyond 64 bits are clamped, since no list is that long.
 fn part(selector: Term<'_>) -> Result<Part, ApiError> {
     if selector.is_atom("random_from_list") {
         return Ok(Part::Random(rand::random_range(0..usize::MAX)));

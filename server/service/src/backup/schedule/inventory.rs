@@ -25,6 +25,7 @@ const ROWS_MAX: usize = 200;
 /// A listing is reused for `FRESH_FACTOR` times as long as it took, and at least for this long.
 const FRESH_FOR_MIN: Duration = Duration::from_secs(10);
 const FRESH_FACTOR: u32 = 20;
+/// The wait for the thread that lists the destination ends after this long.
 const STUCK_AFTER: Duration = Duration::from_mins(1);
 
 /// The newest backups and chains in a destination, of any ring, with the newest first.
@@ -102,6 +103,7 @@ impl Api {
             return Err(Diagnostic::new(errors::SETTING_INVALID, "no backups are known", cause, fix).into());
         };
         let cache = &self.administration.backups.inventory;
+        // The lock is held until the listing ends, so that concurrent callers wait for it and share it.
         let mut lister = Arc::clone(&cache.lister).lock_owned().await;
         let is_outdated = cache.is_outdated.swap(false, Ordering::Relaxed);
         if let Some((until, listed)) = &lister.latest
@@ -120,6 +122,7 @@ impl Api {
                 Inventory::read(own).map(Arc::new)
             };
             let listed = lister.worker.run(&location, read).await;
+            // An error is reused too, but only for `FRESH_FOR_MIN`.
             let fresh_for = if listed.is_ok() { began.elapsed() * FRESH_FACTOR } else { Duration::ZERO };
             lister.latest = Some((Instant::now() + fresh_for.max(FRESH_FOR_MIN), listed.clone()));
             listed

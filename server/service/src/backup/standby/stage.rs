@@ -3,6 +3,8 @@
 //!
 //! A full backup does not say what was deleted, and a delta may say so only by listing all that is left in a
 //! *scope*, such as one collection. So the standby's own data is scanned for the entries that the file lacks.
+//! The entries of one side go into a set of `Fingerprints`, which is sealed, and `mark` then tells whether it
+//! has an entry of the other side, and notes that.
 //!
 //! Invariant: a deletion that follows from what the standby holds is sent only after all puts are staged. The
 //! first change of an entry counts, so such a deletion never undoes a put.
@@ -35,7 +37,8 @@ const BATCH_COPIES: usize = 3;
 /// So many partitions are read at once.
 const PAGES_PER_READ: usize = 8;
 
-/// The ring as the follower's thread uses it.
+/// The ring as the follower's thread uses it. `supervision.step()` shows that the thread is not stuck, and
+/// fails once its work is cancelled.
 pub(super) struct RingAccess<'a> {
     pub(super) api: Api,
     pub(super) runtime: Handle,
@@ -131,6 +134,8 @@ impl Lists {
         if !self.kept.mark(name) && scope.is_some_and(|scope| self.scopes.contains(&scope)) {
             return true;
         }
+        // Otherwise it is gone only with its whole collection: the delta lists its partition's collections,
+        // but not this one.
         !matches!(position, BackupPosition::Key(_))
             && self.scopes.contains(&ListedScope::Collections(partition))
             && !self.kept_collections.mark(collection)
@@ -158,7 +163,7 @@ pub(super) struct Stage<'a> {
     ring: &'a RingAccess<'a>,
     pub(super) number: u64,
     partitions: Partitions,
-    /// The file in messages, and the Unix time of its instant.
+    /// The file's name for messages, and the Unix time of its cut.
     path: &'a str,
     time_ms: u64,
     /// The ring's feature level, once it was needed.
@@ -218,6 +223,7 @@ impl<'a> Stage<'a> {
         } else if let (BackupEntry::Lease { ttl_s, .. }, Some(at_ms)) = (&mut entry, expires_at_ms)
             && self.can_time_leases()?
         {
+            // The mark says that the other bits are a Unix time in milliseconds, and no TTL in seconds.
             *ttl_s = EXPIRY_MARK | at_ms.min(now_ms().saturating_add(ttl_s.saturating_mul(1000)));
         }
         self.push(StagedChange::Put(entry))
@@ -229,7 +235,8 @@ impl<'a> Stage<'a> {
         if self.batch_bytes >= BATCH_BYTES { self.send(SENT_BATCHES_MAX) } else { Ok(()) }
     }
 
-    /// Sends the batch, and waits until fewer than `unconfirmed_max` are on their way.
+    /// Sends the batch, and waits until fewer than `unconfirmed_max` are on their way. So `send(1)` waits for
+    /// all. It fails if any partition has refused a batch.
     fn send(&mut self, unconfirmed_max: usize) -> Result<(), Diagnostic> {
         if !self.batch.is_empty() {
             let (stage, step) = (self.number, StandbyStep::Stage(core::mem::take(&mut self.batch)));
