@@ -1,4 +1,7 @@
 //! The server's flags, generated from the settings table.
+//!
+//! The settings for secrets and certificates are *shared*: client commands take their flags too. A setting
+//! without a `value_name` is a switch.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
@@ -13,6 +16,8 @@ use tls::Files;
 /// The server's flags as given.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ServerFlags {
+    /// The text of each flag that was given, by setting. The values of a repeated flag are joined with
+    /// commas.
     values: BTreeMap<&'static str, String>,
     pub(super) config: Option<PathBuf>,
 }
@@ -23,7 +28,7 @@ impl ServerFlags {
         self.values.keys().find(|name| !SHARED_SETTINGS.contains(name)).copied()
     }
 
-    /// The value of a setting that client commands share, from its flag or the environment.
+    /// The value of a shared setting, from its flag or else the environment. Empty if neither has it.
     fn shared<'a>(&'a self, name: &str, env: &'a BTreeMap<String, String>) -> &'a str {
         let variable =
             || SETTINGS.iter().find(|s| s.name == name)?.env.iter().find_map(|v| env_value(env, v));
@@ -35,7 +40,8 @@ impl ServerFlags {
         files(|name| self.shared(name, env).to_owned())
     }
 
-    /// The secret for a client command. Either flag overrides both variables.
+    /// The secret for a client command. If `--secret` or `--secret-file` is given, the variables of both are
+    /// ignored.
     pub(super) fn secret(&self, env: &BTreeMap<String, String>) -> Result<Option<SecretSource>, Diagnostic> {
         let (names, no_variables) = (["secret", "secret-file"], BTreeMap::new());
         let env = if names.iter().any(|name| self.values.contains_key(name)) { &no_variables } else { env };
@@ -83,6 +89,7 @@ impl Args for ServerFlags {
                         arg.value_name(name).action(ArgAction::Append)
                     }
                     Some(name) => arg.value_name(name),
+                    // A switch that is on by default needs the form `--name=false`.
                     None if s.default == "true" => arg
                         .action(ArgAction::Set)
                         .value_parser(clap::value_parser!(bool))

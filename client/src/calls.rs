@@ -19,6 +19,7 @@ pub(crate) fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
+/// A TTL for a request, which must be above zero.
 pub(crate) fn ttl_milliseconds(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
@@ -171,8 +172,11 @@ impl Client {
         let node = &self.0.first;
         let cluster = ClusterClient::new(node.channel().await?);
         let (sent, limit) = (Instant::now(), self.0.config.deadline);
+        // A transfer in progress on the connection may postpone the deadline.
         match timeout_moving(|| self.deadline_at(node, sent, sent + limit), call(cluster)).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
+            // `false` says that the call is no read, so a failure of the transport leaves its outcome
+            // unknown.
             Ok(Err(status)) => Err(node.failed(&status, false).error),
             Err(_) => Err(Error::timed_out(&node.address, sent.elapsed())),
         }

@@ -47,7 +47,7 @@ pub struct KeyWatch {
     listed_at: Option<String>,
     stream: Option<Stream<v1::WatchKeysResponse>>,
     partitions_unreachable: u32,
-    /// Whether a new stream has changed that number, and `next` has not returned it yet.
+    /// Whether a new stream has changed `partitions_unreachable`, and `next` has not reported that yet.
     has_reach_changed: bool,
 }
 
@@ -125,6 +125,7 @@ impl KeyWatch {
         self.partitions_unreachable
     }
 
+    /// Opens a stream at the current position. Its first message has no events.
     async fn connect(&mut self) -> Result<(), Error> {
         if let Some(endpoint) = &self.listed_at {
             let cause = "its stream ended before all initial values had arrived".to_owned();
@@ -161,6 +162,7 @@ impl KeyWatch {
                     partitions_unreachable: self.partitions_unreachable,
                 });
             }
+            // `None` means that the stream has ended and was dropped, so the next pass opens another.
             let Some((message, node)) = Stream::next(&mut self.stream, &self.client).await? else { continue };
             let v1::WatchKeysResponse { events, position, is_listing, partitions_unreachable, warnings: _ } =
                 message;
@@ -168,7 +170,8 @@ impl KeyWatch {
                 Ok((key, optional_value(value, &node.address)?.map(|value| Entry { value, version })))
             };
             let events = events.into_iter().map(event).collect::<Result<Vec<_>, Error>>();
-            // The stream's next position would skip these events.
+            // If an event cannot be decoded, the stream is dropped, because its next position would skip
+            // these events.
             let events = events.inspect_err(|_| self.stream = None)?;
             self.partitions_unreachable = partitions_unreachable;
             let has_new_position = !position.is_empty();
@@ -228,6 +231,7 @@ impl Mirror {
             return Ok(Vec::new());
         };
         let changes = match watch.next().await {
+            // Changes were missed, or the listing was interrupted. The next step lists again.
             Err(e) if e.detail().is_some_and(|detail| detail.is_any_of(&[errors::REVISION_COMPACTED])) => {
                 self.watch = None;
                 return Ok(Vec::new());
@@ -247,6 +251,7 @@ impl Mirror {
         };
         listed.extend(changes.events.into_iter().filter_map(|(key, entry)| Some((key, entry?))));
         let Some(listed) = self.listed.take_if(|_| !changes.is_listing) else { return Ok(Vec::new()) };
+        // The listing is complete. The changed keys are those that differ, and those left over in `former`.
         let mut former = core::mem::replace(&mut self.entries, listed);
         let differs = |(key, entry): &(&String, &Entry)| former.remove(*key).as_ref() != Some(*entry);
         let written: Vec<String> = self.entries.iter().filter(differs).map(|(key, _)| key.clone()).collect();

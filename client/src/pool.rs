@@ -3,6 +3,9 @@
 //! A node that has failed a call is on *cooldown*: other nodes are tried first for a while. A node has
 //! *stalled* if it is connected but does not serve, which also moves its watches away. A node is *confirmed*
 //! once a readiness check has allowed writes to it.
+//!
+//! A node that the client has discovered, and was not given, is *pinned*: each call to it names its ring, so
+//! that no other ring serves the call if the address is reused.
 
 pub(crate) mod probe;
 
@@ -129,8 +132,8 @@ impl Node {
         }
     }
 
-    /// Makes the calls of an unconnected node name a ring of their own, which is unknown until
-    /// [`Node::learn_ring`].
+    /// Pins an unconnected node. Its first call names a ring that does not exist, and the refusal tells
+    /// [`Node::learn_ring`] the real one.
     pub(crate) fn pinned(mut self) -> Node {
         self.connector.ring = PinnedRing::default();
         self.connector.ring.set(UNKNOWN_RING);
@@ -253,7 +256,7 @@ impl Node {
         let mut health = HealthClient::new(channel.clone());
         let check = tokio::time::timeout(self.answer_timeout(), health.check(HealthCheckRequest::default()));
         let why = match check.await {
-            // Only transport errors have a source.
+            // Only transport errors have a source. `true` tells `failed` that the check is a read.
             Ok(Err(status)) if status.source().is_some() => {
                 let error = self.failed(&status, true).error;
                 if error.is_tls_failure() || matches!(error, Error::CannotConnect { .. }) {
@@ -267,6 +270,7 @@ impl Node {
             Ok(Ok(health)) if !is_last_resort && health.get_ref().status() == ServingStatus::NotServing => {
                 "it is not ready".to_owned()
             }
+            // The node is ready, has answered with an error and so is alive, or is the last resort.
             Ok(_) | Err(_) => {
                 self.is_confirmed.store(true, Ordering::Relaxed);
                 return Ok(channel);
@@ -282,6 +286,7 @@ impl Node {
         self.confirm(channel, false).await
     }
 
+    /// The next of the open connections in turn. `None` if there are none yet.
     fn ready(&self) -> Option<Channel> {
         let channels = self.channels.lock();
         let i = self.next.fetch_add(1, Ordering::Relaxed);
@@ -326,6 +331,7 @@ impl Node {
         }
         let first = opened.first().cloned().ok_or_else(|| self.cannot_connect("no connection".into()))?;
         let mut channels = self.channels.lock();
+        // `connect` can be called without the lock `connecting`, so another caller may have been first.
         if channels.is_empty() {
             *channels = opened;
         }

@@ -19,6 +19,10 @@
 //! Only a transaction with the first undelivered entry of some partition is tried. Whatever it waits for was
 //! committed earlier, so one of those transactions waits for nothing but the feed.
 //!
+//! A *unit* is the entries that are delivered together. Entries can be delivered *ahead* of the position,
+//! which then lists them. A position has `progress` in a partition if the feed has stopped inside an entry or
+//! a listing.
+//!
 //! Invariants:
 //! 1. Each event is delivered once, and those of one key in order. The position covers exactly those.
 //! 2. A transaction with places is delivered after all events before its places, and in one batch unless it
@@ -134,7 +138,8 @@ pub struct Assembler {
 }
 
 impl Assembler {
-    /// Continues from a position of all partitions. That of another kind of watch has the default `assembly`.
+    /// Continues from a position of all partitions. If that is from another kind of watch, `assembly` is the
+    /// default, and the copy does not count as consistent.
     pub fn new(position: WatchPosition, assembly: Assembly, limits: AssemblyLimits) -> Assembler {
         let is_unfinished = has_unfinished_work(&position);
         Assembler {
@@ -185,6 +190,7 @@ impl Assembler {
     /// The next request to the feed. `watch` is that of the same watch without whole transactions.
     pub fn request(&self, watch: &KeyWatch) -> KeyWatch {
         let mut position = self.buffer.read.clone();
+        // While events are only passed on, the request is that of an ordinary watch.
         let (Some((_, rule)), Mode::Whole | Mode::Splitting(_)) = (watch.source.rule(), &self.mode) else {
             return KeyWatch { position: Some(position), ..watch.clone() };
         };
@@ -204,6 +210,7 @@ impl Assembler {
     /// How many events to read in each partition, and what to wait for. While entries are due, it reads only
     /// those. When the buffer is half full, it reads only the partitions for which a transaction waits.
     fn demand(&self) -> Demand {
+        // A limit of 0 events holds a partition back.
         let all_held = || (0..).map(PartitionId).take(self.buffer.read.indexes.len()).map(|id| (id, 0));
         if !self.due.is_empty() {
             let events_max =
@@ -234,6 +241,7 @@ impl Assembler {
     /// Takes the reply to the last request.
     pub fn accept(&mut self, changes: KeyChanges) {
         let KeyChanges { events, position, watermarks, .. } = changes;
+        // A reply for another number of partitions cannot belong to this watch.
         if position.indexes.len() != self.buffer.read.indexes.len() {
             return;
         } else if matches!(self.mode, Mode::Passing(_)) {
@@ -261,7 +269,8 @@ impl Assembler {
         }
     }
 
-    /// Drops all that waits, and reads it again without putting it together.
+    /// Drops all that waits, and reads it again without putting it together, at least up to the entry
+    /// `until`.
     fn begin_passing(&mut self, until: Option<(PartitionId, Index)>) {
         let (position, ahead) = self.buffer.position();
         self.buffer = Buffer::new(position, ahead);
@@ -286,6 +295,7 @@ impl Assembler {
         Assembled { events: batch.events, is_partial: matches!(self.mode, Mode::Splitting(_)) }
     }
 
+    /// Hands on the last reply as it is, without the entries that were delivered ahead.
     fn pass(&mut self, until: Option<(PartitionId, Index)>, batch: &mut Batch) {
         let Some((mut events, position)) = self.passed.take() else { return };
         events.retain(|(partition, event)| !self.buffer.is_ahead(*partition, event.index));
@@ -297,6 +307,8 @@ impl Assembler {
         self.buffer.read = position;
     }
 
+    /// Fills the batch with the units that wait for nothing. It stops at one that is too large, and makes
+    /// those due whose events were dropped.
     fn take_whole(&mut self, batch: &mut Batch) {
         // The bytes that may still become due. Further entries become due only when the earlier ones have
         // arrived, which bounds their memory.
@@ -311,6 +323,7 @@ impl Assembler {
         {
             let unit = match self.buffer.first_unit(partition) {
                 Ok(unit) => unit,
+                // Only a further reply of the feed can help.
                 Err(Obstacle::Feed) => continue,
                 Err(Obstacle::Earlier(other, index)) => {
                     followers.insert((other, index, partition));
@@ -335,6 +348,7 @@ impl Assembler {
                 }
                 continue;
             }
+            // The other parts of this transaction are unknown, so the copy may get only some of them.
             if unit.lacks_places {
                 self.mark = Mark::Cleared;
             }
@@ -369,6 +383,8 @@ impl Assembler {
         }
     }
 
+    /// Sets the mark once the watermarks have reached the ends of the logs, and all that was read by then is
+    /// delivered.
     fn approach_mark(&mut self) {
         let Mark::Approaching { locked, undelivered } = &mut self.mark else { return };
         let buffer = &self.buffer;

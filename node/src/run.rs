@@ -164,6 +164,7 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
     }
     let sockets = Sockets::open(settings).await?;
     extend_probation(settings, sockets.addr);
+    // The former members come only from the members file, and not if the node is leaving their ring.
     settings.core.former_members.clear();
     setup.members_file = setup.members_place.as_ref().map(|place| place.file(sockets.addr));
     if let Some(file) = &setup.members_file
@@ -172,11 +173,13 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
         file.load_into(&mut settings.core).await;
     }
     setup.peers.secure = certificates::load(setup, &sockets)?;
+    // The node starts closed if a standby may have taken over from its ring, or its ring has yielded.
     setup.settings.core.closure = standby_site::first_closure(dir.as_ref(), &setup.settings);
     setup.settings.core.yielded_to = dir.as_ref().and_then(yield_file::read);
     let loaded = load::load(dir.clone(), setup, &sockets).await?;
-    // The safeguards are files of their own. Earlier releases ignore unknown files only in a directory that
-    // has a WAL, so none is written without one.
+    // The directory remembers protections such as TLS in extra files, so that a later start cannot drop them
+    // (`safeguards`). Earlier releases ignore unknown files only in a directory that has a WAL, so none is
+    // written without one.
     if let Some(dir) = dir.as_ref().filter(|_| loaded.wal.is_some()) {
         if !loaded.is_restored {
             standby_site::note_new_node(dir, &setup.settings)?;
@@ -191,6 +194,9 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
 }
 
 impl NodeProcess {
+    /// Opens the directory and the ports, starts the event loop and the tasks, and begins to look for a ring.
+    /// Here a node is *restored* if its data directory makes it a member already, which has nothing to do
+    /// with backups.
     async fn start(mut setup: Setup) -> Result<NodeProcess, RunError> {
         let (dir, sockets, loaded) = open(&mut setup).await?;
         let Loaded { core, node, clock, is_restored, wal, disk, repair, former_backups } = loaded;
@@ -231,6 +237,8 @@ impl NodeProcess {
         // Only a node that joins revises its automatic address. `first_read` completes when it first serves.
         let seed = sockets.selected_by.filter(|_| mode != StartMode::Create);
         let readdressed = seed.map(|seed| better_address(sockets.bound.ip(), seed, server.first_read()));
+        // A node that creates a ring holds its clients back until it serves. The token is cancelled to let
+        // them in.
         let opened = gate::open(mode == StartMode::Create, server.first_read(), &shutdown);
         let server = server.with_etcd_listeners(etcd).map_err(internal)?.accepting_after(opened.clone());
         let mut clients = JoinSet::new();
@@ -294,6 +302,7 @@ impl NodeProcess {
         })
     }
 
+    /// Handles the core's events until the node stops, fails or starts over.
     async fn supervise(mut self, mut signals: StopSignals) -> Result<RunOutcome, RunError> {
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
         // The gateway that stands in for a damaged directory (`repair`) waits for its ring without a limit.
@@ -324,6 +333,7 @@ impl NodeProcess {
                     return Err(self.join_timeout(join_timeout.unwrap_or_default()));
                 },
                 error = wal_failure(&mut self.wal_threads) => return Err(error),
+                // The ring has shown that it can do without the damaged directory.
                 Some(confirmed) = self.repairing.join_next() => {
                     confirmed.map_err(RunError::internal)?;
                     self.leave_before_restart().await;
@@ -342,6 +352,7 @@ impl NodeProcess {
         }
     }
 
+    /// Updates what `status` and `/readyz` give as the reason why this node has not joined.
     fn publish_join_obstacle(&self) {
         let hosts = &self.setup.settings.join;
         let silent = || {
@@ -354,6 +365,7 @@ impl NodeProcess {
     /// The error of a node that has found no ring in time, with the most specific reasons that are known.
     fn join_timeout(&self, waited: Duration) -> RunError {
         let mut reasons: Vec<String> = self.lookup.failures.lock().clone();
+        // The name lookup has failed for every join address.
         if !reasons.is_empty() && reasons.len() >= self.setup.settings.join.len() {
             return RunError::Unresolved { waited, reasons };
         }
@@ -361,6 +373,7 @@ impl NodeProcess {
         reasons.extend(problems.iter().map(|p| format!("{p} ({})", p.fix())));
         reasons.extend(self.denied.clone());
         if reasons.is_empty() {
+            // Why all handshakes have failed since the start, if they have.
             reasons.extend(self.peers.lockout());
         }
         if reasons.is_empty() {

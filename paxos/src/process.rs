@@ -1,4 +1,5 @@
-//! State shared by all replicas of one process: proofs of death, and batched leadership checks for reads.
+//! State shared by all replicas of one process: proofs of death, the limits for links with a backlog
+//! (`LinkRoom`), and batched leadership checks for reads.
 //!
 //! A process keeps one *promise count* for each node that leads partitions in which it votes. It increments
 //! the count whenever one of its replicas promises a ballot that supersedes that leader's, in any partition,
@@ -26,7 +27,8 @@ pub const BOOT_SHIFT: u32 = 40;
 pub struct LinkRoom {
     /// A larger entry has to wait.
     pub entry_bytes_max: usize,
-    /// The cost of the entries in one message, unless it has only one.
+    /// The limit on the entries in one message, unless it has only one. An entry counts with its wire size
+    /// and its work.
     pub batch_bytes: usize,
 }
 
@@ -37,7 +39,8 @@ pub(crate) struct Support {
     pub(crate) promise_count: Option<u64>,
     /// The highest leadership check id that the votes have echoed.
     pub(crate) check_id: u64,
-    /// Whether the follower learns by itself of all that the leader has decided.
+    /// Whether the follower will know all decided entries as decided without a further message from the
+    /// leader.
     pub(crate) learns_chosen: bool,
 }
 
@@ -79,7 +82,8 @@ impl ProcessState {
         }
     }
 
-    /// Records a proof of death, such as another process at its address. Returns whether it is new.
+    /// Records that `node` is proved dead, for example because another process has its address. Returns
+    /// whether that is news.
     pub fn prove_dead(&mut self, node: NodeId) -> bool {
         node != self.me.id && self.dead.insert(node)
     }
@@ -151,7 +155,7 @@ impl ProcessState {
     /// Returns whether its promise count has changed, which outdates its earlier votes.
     pub fn on_check_reply(&mut self, node: NodeId, check_id: u64, promise_count: u64) -> bool {
         let answer = self.check_replies.entry(node).or_default();
-        // Both values only grow, so the later reply has the higher check id.
+        // A reply that arrives after one to a later check is outdated, and is ignored.
         check_id > answer.0 && core::mem::replace(answer, (check_id, promise_count)).1 != promise_count
     }
 

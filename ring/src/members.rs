@@ -9,6 +9,9 @@
 //! message of this node, and shows that the member can receive too. An *entry* is a node's row in the table,
 //! and its *incarnation* is that row's version number.
 //!
+//! A member is *overdue* if it has left pings unanswered for too long. Its other messages then no longer
+//! count as contact.
+//!
 //! Invariants:
 //! 1. Tables merge by union. Of two entries for a node, the higher (incarnation, state) wins, so all tables
 //!    that communicate converge.
@@ -198,6 +201,7 @@ impl Members {
     pub fn record_answer(&mut self, now: Time, from: NodeId) {
         let Some(m) = self.table.others.get_mut(&from) else { return };
         m.unanswered_since = None;
+        // The member has sent this entry while it was overdue, and `apply` has kept it until now.
         if let Some(info) = m.held_entry.take() {
             m.last_contact = m.last_contact.max(now);
             self.apply(now, Some(info.node), *info);
@@ -247,6 +251,7 @@ impl Members {
             probe_state.on_contact(now);
             m.probe_state = Some(probe_state);
         }
+        // Contact ends a suspicion, but not a death. A dead member is told of that, so that it can refute it.
         if was_probed && core::mem::take(&mut m.is_suspected) {
             self.event(MemberEvent::Refuted(from));
         } else if m.info.state == MemberState::Dead {
@@ -332,7 +337,8 @@ impl Members {
         if id == self.me.node.id {
             return self.refute(info.incarnation, info.state);
         }
-        // Invariant 6. The sender's own entry is kept for its next answer.
+        // Invariant 6: an overdue sender's gossip is ignored, unless it says that a node has left. The newest
+        // entry about the sender itself is kept for its next answer.
         if let Some(m) = sender.and_then(|s| self.table.others.get_mut(&s.id))
             && m.is_overdue(&self.config, now)
             && info.state != MemberState::Left
@@ -346,7 +352,10 @@ impl Members {
         let applied = self.table.apply(&self.config, now, info);
         match applied {
             MergeOutcome::Ignored => return,
+            // The entry calls a dead member alive, but is too old to count. The member may still refute its
+            // death.
             MergeOutcome::Contradicted => return self.probe_dead(now, id),
+            // The entry reports the death of a member with which this node has had recent contact.
             MergeOutcome::ContradictedDeath => {
                 return self.challenge_death_report(now, sender, id, incarnation);
             }
@@ -354,13 +363,15 @@ impl Members {
             MergeOutcome::Updated(_) => self.event(MemberEvent::Updated(id)),
             MergeOutcome::Returned => {
                 if let Some(m) = self.table.others.get_mut(&id) {
+                    // The node that brings this news may be able to reach the member.
                     m.last_relay = sender.map(|t| t.id).filter(|t| *t != id);
                 }
                 self.event(MemberEvent::Refuted(id));
             }
             MergeOutcome::Died => self.event(MemberEvent::Dead(id)),
             MergeOutcome::Left => self.event(MemberEvent::Left(id)),
-            // Such an entry is not passed on, or it would circulate forever.
+            // The entry is of an unknown node that is dead or has left. It is not passed on, or it would
+            // circulate forever.
             MergeOutcome::AddedGone => {
                 self.schedule.is_stale = true;
                 return;

@@ -34,14 +34,17 @@ pub(super) struct StoredChain {
     links: Vec<StoredChainLink>,
     /// The point that the command has selected. `None` if the user has named its file.
     selected: Option<StoredBackup>,
-    /// The keys that may open the last link, after a check of its origin. The earlier links need no such
-    /// check, because the last one names their SHA-256.
+    /// The keys that may open the last link. A retired key is not among them if an earlier backup had a newer
+    /// one. The earlier links need no such check, because the last one names their SHA-256.
     of_last: Decryption,
     of_earlier: Decryption,
+    /// Downloads the next links in advance.
     ahead: Rc<RefCell<ReadAhead>>,
 }
 
 impl StoredChain {
+    /// Fails if a link is missing, which shows as an unknown size, or if no key may open the last one.
+    /// `found.history` has the ring's points up to the selected one.
     pub(super) fn new(found: Found, decryption: Decryption) -> Result<Rc<StoredChain>, Diagnostic> {
         let Found { storage, links, history } = found;
         let (selected, of_last) = (history.last().cloned(), decryption.clone());
@@ -77,7 +80,8 @@ impl StoredChain {
     /// found outside a merge of the chain, which adds that advice itself.
     pub(super) fn explain(self: &Rc<Self>, broken: BrokenChainLink) -> Diagnostic {
         let has_deltas = |last| self.points_up_to(last).is_ok_and(|points| !points.chains().is_empty());
-        // Without the right secret, every point would look broken.
+        // Another point helps only if the file itself is at fault (`is_lasting`). A missing secret is left
+        // out, because every point would look broken without it.
         if broken.is_lasting()
             && broken.error.code != errors::BACKUP_KEY_MISSING
             && (self.deltas() > 0 || self.selected.as_ref().is_some_and(has_deltas))
@@ -118,6 +122,7 @@ impl StoredChain {
             let (links, ahead) = (points.links_of(point), Rc::clone(&self.ahead));
             let other = StoredChain { storage, links, selected: None, of_last, of_earlier, ahead };
             let is_verified = whole.iter().any(|link| link.name == point.name);
+            // A broken link also spoils all later links of its chain, so those points are not tried.
             match if is_verified { Ok(()) } else { chain::check(&other, other.deltas()) } {
                 Ok(()) => return Some(stored::at_text(point, points.all(), &self.storage.location())),
                 Err(broken) if broken.is_lasting() => {
@@ -159,6 +164,8 @@ impl ChainFiles for StoredChain {
         decryption.open(file, &self.name(number), fix)
     }
 
+    /// `whole` is the number of the last intact link, if there is one. For a file that the user has named,
+    /// only its own chain is considered.
     fn advice(&self, whole: Option<u32>) -> String {
         let at = match &self.selected {
             Some(last) => {

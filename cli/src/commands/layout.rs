@@ -82,6 +82,8 @@ impl Placement {
     }
 }
 
+/// Shows the layout, or changes it: makes a dry run, asks for confirmation, executes the change, and waits
+/// for the moves. Asking for the present layout follows a change that is in progress.
 async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) -> Result<Output, Diagnostic> {
     let mut client = target.connect().await?;
     // Without `execute`, this is a dry run. An empty request only reads the current layout.
@@ -92,7 +94,7 @@ async fn run(target: &ClientOptions, request: ChangeLayoutRequest, how: &How) ->
     let is_change = (r.replicas, r.placement) != (r.replicas_before, r.placement_before);
     if is_change && !how.yes {
         confirm(&warning(&r))?;
-        // The connection has not been served during the question.
+        // The question has blocked this thread, so the old connection may have broken meanwhile.
         client = target.connect().await?;
     } else if let Some(warning) = zone_warning(&r) {
         print_stderr(format!("warning: {warning}"));
@@ -155,6 +157,7 @@ fn warning(r: &ChangeLayoutResponse) -> String {
     sentences.join(" ")
 }
 
+/// Whether all partitions have moved, and no member is `outdated`, that is, unaware of the change.
 fn is_done(r: &ChangeLayoutResponse) -> bool {
     r.partitions_pending == 0 && r.outdated.is_empty()
 }
@@ -189,6 +192,7 @@ async fn follow(client: &Client, wanted: &ChangeLayoutResponse) -> Result<Change
                 "find out who has made it, and run this again if you still need it",
             ));
         }
+        // `least` has the lowest values of both counts so far. Only a new low counts as progress.
         if r.replicas_to_copy < least.0 || r.partitions_pending < least.1 {
             (least, moved_at) =
                 ((r.replicas_to_copy.min(least.0), r.partitions_pending.min(least.1)), Instant::now());

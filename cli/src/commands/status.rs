@@ -1,4 +1,6 @@
-//! `status`: what a node knows about itself and its ring.
+//! `status`: what a node knows about itself and its ring, as sentences (`plain`), as a table and as JSON.
+//!
+//! Scripts read the sentences too, so some details appear only on a terminal, where `is_piped` is false.
 
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
@@ -24,7 +26,8 @@ fn outage_lines(outage: &Outage) -> Vec<String> {
     [outage.summary.clone()].into_iter().chain(missing).chain(advice).collect()
 }
 
-/// One line for each group of nodes that have the same secrets.
+/// One line for each group of nodes that trust the same secrets. A node's first ID is that of the secret in
+/// use.
 fn secret_lines(s: &v1::StatusResponse) -> Vec<String> {
     let mut groups = BTreeMap::<&[String], Vec<&str>>::new();
     for node in &s.secrets {
@@ -45,7 +48,8 @@ fn secret_lines(s: &v1::StatusResponse) -> Vec<String> {
     groups.into_iter().map(line).collect()
 }
 
-/// Scripts take the rest of this line for the ID, so only a terminal shows the name.
+/// The line that names the ring. Scripts take all that follows "ring" for the ID, so only a terminal shows
+/// the name.
 fn ring_line(s: &v1::StatusResponse) -> String {
     if s.ring.is_empty() {
         "in no ring".to_owned()
@@ -65,7 +69,8 @@ fn plain(s: &v1::StatusResponse) -> String {
     if let Some(standby) = &s.standby {
         lines.push(health::standby_summary(standby));
     } else if s.awaits_restore || matches!(s.phase(), v1::Phase::Joining | v1::Phase::Probation) {
-        // The first line is that of a healthy single node, so what the node waits for follows at once.
+        // The summary of such a node looks like that of a healthy single node. The first finding says what
+        // the node waits for, so it is moved up.
         lines.extend(findings.next());
     }
     let (node, address) = (id_of(s.node.as_ref()), address_of(s.node.as_ref()));
@@ -103,6 +108,8 @@ fn plain(s: &v1::StatusResponse) -> String {
     }));
     lines.extend(findings);
     lines.extend(health::notes(s).iter().filter(|_| outage.is_none()).map(|note| format!("note: {note}")));
+    // A person is reminded of backups if the ring has data that was never saved, unless it is a standby or
+    // has an outage.
     if s.last_backup_age_seconds.is_none()
         && s.standby.is_none()
         && s.keys > 0

@@ -1,5 +1,9 @@
 //! Commits a transaction of plain keys, of a collection, or of both, at most once.
 //!
+//! A `Draft` has what one run has read and wants to write. Its `decider` is the key or collection whose
+//! partition decides the commit, and supplies the point. `Failure::Run` lets the transaction run again after
+//! a conflict, and `Failure::Transaction` ends it.
+//!
 //! Invariants:
 //! 1. The ID, the point and the call are chosen before the first sending, and never change.
 //! 2. A response is the verdict for all sendings. An error status speaks only for the sending that it
@@ -32,7 +36,8 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 /// A response, and the endpoint that sent it.
 type Response = (v1::CommitResponse, String);
 
-/// Succeeds if the commit was applied. Returns the results of `draft.operations`, unless they were lost.
+/// Succeeds if the commit was applied. Returns the results of `draft.operations`, or `None` if they were
+/// lost. It takes the run's reservation from `turn`, and leaves the commit's size there for the next run.
 pub(super) async fn commit(mut draft: Draft<'_>, turn: &mut Turn) -> Result<Option<Answers>, Failure> {
     let mut request = request(&mut draft);
     turn.commit_bytes = request.encoded_len();
@@ -40,7 +45,8 @@ pub(super) async fn commit(mut draft: Draft<'_>, turn: &mut Turn) -> Result<Opti
     let sent = Instant::now();
     let (mut response, endpoint) =
         send(&draft, &request).await.map_err(|error| without_verdict(&draft, error))?;
-    // If the node took the point from the log, the client does not know the partition of the next point.
+    // The response brings a point for later commits in the same partition. If the node has chosen this
+    // commit's point itself, the client does not know that partition, and cannot keep the new point.
     if !request.point.is_empty()
         && let Some(next) = response.next_point.take()
     {
@@ -84,7 +90,9 @@ async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Bytes, Error
     decider.point(wire_bytes, Instant::now()).await
 }
 
-/// Sends a request until it has a response. The error is "not applied" only if every sending was refused.
+/// Sends a request, and repeats it after an unknown outcome until there is a response or the deadline passes.
+/// `COMMIT_UNKNOWN` ends the repetitions: the ring cannot tell the outcome from this point, and asking again
+/// does not help. The error is "not applied" only if every sending was refused.
 async fn send(draft: &Draft<'_>, request: &v1::CommitRequest) -> Result<Response, Error> {
     // A slow closure may have used up the transaction's time, which must not leave its outcome unknown.
     let deadline = draft.deadline.max(Instant::now() + draft.client.transaction_deadline());
@@ -97,7 +105,8 @@ async fn send(draft: &Draft<'_>, request: &v1::CommitRequest) -> Result<Response
         if Instant::now() >= deadline {
             return Err(lost);
         }
-        // The leader may be the node that has lost the first response.
+        // The leader may be the node that has lost the first response, so repetitions go to the endpoints.
+        // Their errors say nothing about the first sending (invariant 2), and are dropped.
         match call(draft.client, Target::Endpoint, request).await {
             Err(error) if !error.has_code(errors::COMMIT_UNKNOWN) => {}
             result => return result,
@@ -128,6 +137,7 @@ fn without_verdict(draft: &Draft<'_>, error: Error) -> Failure {
     }
 }
 
+/// The results of an applied commit, or the denial as an error.
 fn verdict(
     draft: &Draft<'_>,
     response: v1::CommitResponse,

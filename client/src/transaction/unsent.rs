@@ -8,7 +8,7 @@ use proto::operations::OperationKind;
 use proto::v1::ItemRange;
 use std::collections::{BTreeMap, VecDeque};
 
-/// For each key, an unconditional put, additions, or both in that order.
+/// For each key, an unconditional put, *additions* (`add_on_number`), or both in that order.
 #[derive(Debug, Default)]
 pub(super) struct Unsent(BTreeMap<String, VecDeque<Operation>>);
 
@@ -18,8 +18,8 @@ impl Unsent {
         self.0.insert(put.key().to_owned(), [put.clone()].into());
     }
 
-    /// Appends an addition. Two of integers become one, because a partition computes only one change of a
-    /// key.
+    /// Appends an addition. Two additions of integers are merged, because a partition computes only one
+    /// change of a key.
     pub(super) fn add(&mut self, addition: &Operation) {
         let writes = self.0.entry(addition.key().to_owned()).or_default();
         if let Some(last) = writes.back_mut()
@@ -56,7 +56,7 @@ impl Unsent {
         self.iter().filter(|write| is_wanted(write.key())).cloned().collect()
     }
 
-    /// Forgets the first write of a key, which the log now has.
+    /// Forgets the first write of a key, which was sent and is now in the transaction log.
     pub(super) fn remove_first(&mut self, key: &str) {
         let Some(writes) = self.0.get_mut(key) else { return };
         writes.pop_front();
@@ -83,8 +83,8 @@ impl Unsent {
     }
 }
 
-/// Whether an unsent write has to be sent before `operations`. An addition that they overwrite is never sent,
-/// so that it cannot fail.
+/// Whether an unsent write has to be sent before `operations`. A put always has to. An addition does not if
+/// their first operation on its key overwrites it. It is then never sent, so that it cannot fail.
 pub(super) fn must_precede(write: &Operation, operations: &[Operation]) -> bool {
     let next = || operations.iter().find(|operation| operation.key() == write.key());
     write.is_unconditional_put() || !next().is_some_and(Operation::overwrites)
@@ -95,7 +95,8 @@ fn amount(operation: &Operation) -> Option<Data> {
     Some(value_from_wire(addition.by.clone()).ok()?.decode())
 }
 
-/// Whether a key has the prefix of a range, and lies between its bounds.
+/// Whether a key has the prefix of a range, and lies between its bounds. Those are in the order of the
+/// listing, and an empty one is no bound.
 pub(super) fn covers(range: &ItemRange, key: &str) -> bool {
     let (low, high) =
         if range.reverse { (&range.before, &range.after) } else { (&range.after, &range.before) };

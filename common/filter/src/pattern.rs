@@ -15,8 +15,8 @@ use regex_syntax::hir::translate::Translator;
 /// The size limit of a pattern's NFA.
 const NFA_BYTES_MAX: usize = 256 << 10;
 const NESTING_MAX: u32 = 64;
-/// The steps of ignoring the case of one code point, and of building one state of a nondeterministic
-/// automaton.
+/// The estimated work, in the unit of `Cost::steps`, of folding the case of one code point, and of building
+/// one state of the NFA.
 const FOLD_STEPS: usize = 16;
 const NFA_STATE_STEPS: usize = 256;
 const CODE_POINTS: usize = 0x11_0000;
@@ -27,7 +27,7 @@ const UNICODE_CLASS: &str = r"Unicode classes such as \p{Greek} are not supporte
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
     pub(crate) bytes: usize,
-    /// A step takes a few nanoseconds.
+    /// An estimate of the CPU time, in steps of a few nanoseconds.
     pub(crate) steps: usize,
 }
 
@@ -50,7 +50,7 @@ struct Folding {
 }
 
 /// The *width* of a class is an upper bound of its code points. Its *work* is the number of code points that
-/// are visited for the classes nested in it.
+/// are visited for the classes nested in it. For example, `[a[b-d]]` has the width 4 and the work 3.
 fn width_and_work(class: &ClassSet) -> (usize, usize) {
     match class {
         ClassSet::Item(item) => item_width_and_work(item),
@@ -129,7 +129,8 @@ impl ast::Visitor for NoUnicodeClasses {
 pub(crate) struct Pattern(Box<dense::DFA<Vec<u32>>>);
 
 impl Pattern {
-    /// Adds its cost to that of the filter's earlier ones. The error says what is wrong.
+    /// Compiles a pattern, and adds its cost to `cost`, which is that of the filter's earlier patterns. The
+    /// error says what is wrong.
     pub(crate) fn compile(pattern: &str, cost: &mut Cost) -> Result<Pattern, String> {
         let malformed =
             |reason: &dyn core::fmt::Display| format!("the regular expression is malformed: {reason}");
@@ -163,6 +164,8 @@ impl Pattern {
         let dfa = dense::Builder::new().configure(limits).build_from_nfa(&nfa).map_err(|_| TOO_COMPLEX)?;
         let transitions = dfa.memory_usage() / size_of::<u32>();
         cost.bytes += dfa.memory_usage();
+        // The builder does not report its work. This upper bound is capped, because the limit above has kept
+        // the work within `steps_left`.
         cost.steps += transitions.saturating_mul(nfa.states().len()).min(steps_left);
         Ok(Pattern(Box::new(dfa)))
     }

@@ -22,7 +22,8 @@ pub struct Swept {
 }
 
 impl Swept {
-    /// The result of [`Scan::of_ends`], by partition. The missing ones have `None`.
+    /// The index of each partition's last decided entry, which [`Scan::of_ends`] asks for. A partition that
+    /// was not read has `None`.
     pub fn ends(&self) -> Vec<Option<Index>> {
         let mut ends = vec![None; self.partitions];
         for (partition, end) in &self.page.ends {
@@ -34,18 +35,19 @@ impl Swept {
     }
 }
 
-/// Asks a node to read those of some partitions that it can.
+/// Asks a node to read as many of the given partitions as it can.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanRequest {
     /// The gateway's id for the sweep.
     pub sweep: u64,
-    /// How many replies to this sweep the gateway has had from the receiver.
+    /// How many replies to this sweep the gateway has had from the receiver. The reply repeats the number, so
+    /// that the gateway can tell it from a duplicate of an earlier one.
     pub part: u32,
     /// The sender's promise count for the receiver, as in an attempt.
     pub promise_count: u64,
     /// The partitions.
     pub partitions: PartitionSet,
-    /// The scan. Its span ends where other partitions have ended the page.
+    /// The scan. If the keys from other partitions fill the page already, its span ends where that page does.
     pub scan: Scan,
 }
 
@@ -58,7 +60,7 @@ pub struct ScanReply {
     pub part: u32,
     /// The partitions that were read.
     pub partitions: PartitionSet,
-    /// Their first keys.
+    /// The first matching keys of those partitions together.
     pub page: ScanPage,
     /// Whether the sender can read more partitions if it is asked again.
     pub is_unfinished: bool,

@@ -1,7 +1,8 @@
 //! Runs the checks of an agent's host, each in a task of its own.
 //!
 //! The ring names the checks in its replies to the agent's heartbeats, with the states that it has stored.
-//! Each heartbeat carries the results that differ from those states.
+//! Each heartbeat carries the results that differ from those states, and the *version* of the list of checks
+//! that the agent has. A check with a `refusal` is not run, and is reported as critical with that text.
 //!
 //! Invariants:
 //! 1. A result is part of every heartbeat until a reply shows that the ring has it, so a lost heartbeat loses
@@ -47,6 +48,7 @@ struct Shared {
     critical_scripts: Semaphore,
     other_scripts: Semaphore,
     lookups: Arc<Semaphore>,
+    /// Signals that a heartbeat should be sent early.
     due: Notify,
 }
 
@@ -64,7 +66,9 @@ struct State {
 struct Running {
     /// The check, with the state that the ring has stored.
     check: HostCheck,
+    /// When the ring's record of the check last changed, as seen here.
     changed_at: Instant,
+    /// The latest state and output. `None` before the first result.
     result: watch::Receiver<Option<(Status, String)>>,
     /// `None` for a check that has a refusal, and so is not run.
     task: Option<JoinHandle<()>>,
@@ -73,6 +77,8 @@ struct Running {
 impl Running {
     fn start(shared: &Arc<Shared>, check: HostCheck) -> Running {
         let (sender, result) = watch::channel(check.refusal.clone().map(|cause| (Status::Critical, cause)));
+        // Invariant 2: `is_local` means registered through this agent. `agent_address` is the machine that a
+        // loopback address refers to.
         let agent_address = check.is_local.then_some(THIS_HOST);
         let definition = ProbeDefinition { agent_address, ..check.definition.clone() };
         let task = check
@@ -82,6 +88,7 @@ impl Running {
         Running { check, changed_at: Instant::now(), result, task }
     }
 
+    /// Whether `new` is the same registration, so that its task can keep running.
     fn continues_as(&self, new: &HostCheck) -> bool {
         let old = &self.check;
         old.create_revision == new.create_revision
@@ -97,7 +104,8 @@ impl Running {
         if known.revision == 0 {
             return None;
         }
-        // The ring may keep only the start of an output.
+        // The ring may keep only the start of an output. A mere change of output is reported at most once per
+        // `OUTPUT_INTERVAL`.
         let has_new_cause = status != Status::Passing
             && !output.starts_with(&known.output)
             && self.changed_at.elapsed() >= OUTPUT_INTERVAL;
@@ -196,7 +204,8 @@ impl HostChecks {
 }
 
 impl Shared {
-    /// The runs are boxed, because a waiting task is then small.
+    /// Runs a check once, when a permit of its group is free. The futures are boxed to keep a waiting task
+    /// small.
     async fn run(&self, definition: &ProbeDefinition, status: Status) -> Outcome {
         let is_critical = status == Status::Critical;
         if definition.command.is_empty() {
@@ -209,6 +218,9 @@ impl Shared {
         }
     }
 
+    /// Runs a check at its interval, starting from the ring's `status`. A result is published only once
+    /// enough like it have come in a row to reach the check's threshold (`Streak`). A first or changed state
+    /// makes a heartbeat due.
     async fn repeat(
         self: Arc<Self>,
         definition: ProbeDefinition,

@@ -41,6 +41,8 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
 /// The one partition that a scan reads, or `None` if it takes a sweep. The error is the reason to reject it.
 pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionId>, Failure> {
     let names = if let ScanSpace::Named(keys) = &scan.space { keys.as_slice() } else { &[] };
+    // The keys, the collection's name and the ends of the span and of the order's ranks must fit the limit on
+    // keys.
     let bounds = [Some(scan.span.from.clone()), scan.span.end()].into_iter().flatten();
     let ranks =
         scan.order.iter().flat_map(|order| [Some(order.ranks.from.clone()), order.ranks.end()]).flatten();
@@ -57,10 +59,12 @@ pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionI
         ScanSpace::Collection { name, .. } => Some(ctx.partition(name)),
         ScanSpace::Plain | ScanSpace::Named(_) | ScanSpace::Collections => None,
     };
+    // Only a scan for a transaction or a watch has a role.
     if scan.role.is_some() && !ctx.ring_has(Capability::ListingTransactions) {
         return Err(Failure::UpgradeNotFinished);
     }
-    // Until the upgrade is finished, the scan must have a form that release 0.9 understands.
+    // Until the upgrade is finished, the scan must have a form that release 0.9 understands: its `FindQuery`
+    // for one partition, or else its sweep.
     let is_understood = ctx.ring_has(Capability::Scan)
         || (has_previous_form(scan)
             && if partition.is_some() { FindQuery::of(scan).is_some() } else { can_sweep(scan) });

@@ -67,6 +67,7 @@ impl Partition {
         }
         // A collection in a client's snapshot is read at a revision, which the scan already names.
         let mut reader = Reader::new(Scan { at: At::Current, budget: limited(ctx, scan.budget), ..scan });
+        // A transaction that lists keys needs the log's position from before the first slice.
         reader.note_read_point(self);
         let find = RunningFind { reader, filter: CompiledFilter::default(), dialect, began: ctx.now };
         self.pending.finds.push_back((caller, find));
@@ -77,7 +78,8 @@ impl Partition {
     /// again.
     pub(crate) fn continue_find(&mut self, ctx: &mut Context, work_left: &mut usize) {
         let Some((caller, mut find)) = self.pending.finds.pop_front() else { return };
-        // Clients may not see a partition while a backup is restored into it.
+        // Clients may not see a partition while a backup is restored into it. `prepare` compiles the filter,
+        // and fails only for a malformed one, which the gateway should have refused.
         if self.records.is_restoring() || !find.filter.prepare(ctx, find.reader.scan(), work_left) {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
@@ -90,6 +92,7 @@ impl Partition {
             self.pending.finds.push_back((caller, find));
             return ctx.find_turns.push_back(self.id);
         }
+        // The scan is complete or has failed, or it is out of time or memory and gets a short page.
         let page = read.map(|()| find.reader.finish());
         let result = match find.dialect {
             Dialect::Scan => AttemptResult::Scanned(Options(()), Box::new(page)),

@@ -1,5 +1,8 @@
 //! Which decided entries a replica retains for the members and learners that lag.
 //!
+//! An entry is *delivered* once the caller has taken it to apply it. No member needs the entries up to
+//! `chosen_by_all`, which all of them know to be decided.
+//!
 //! Invariants:
 //! 1. An entry is dropped only after it was delivered.
 //! 2. One call drops a bounded number of entries, however long the log is.
@@ -34,8 +37,8 @@ impl<C: Payload> Replica<C> {
         self.log.truncated() < self.last_unneeded()
     }
 
-    /// Frees memory by truncating the log towards `retained` decided entries, plus those that a nearby
-    /// learner needs. A member that lags further gets a snapshot.
+    /// Frees memory by truncating the log towards `retained` delivered entries. It also keeps those that a
+    /// learner needs, up to `RETAINED_ENTRIES_MAX`. A member that lags further gets a snapshot.
     pub fn truncate_log(&mut self, retained: u64) {
         let for_learners = self.learner_index_min().max(self.delivered.saturating_sub(RETAINED_ENTRIES_MAX));
         self.truncate_towards(self.delivered.saturating_sub(retained).min(for_learners));
@@ -50,12 +53,14 @@ impl<C: Payload> Replica<C> {
         }
     }
 
-    /// The index up to which all learners have the log.
+    /// The index up to which all learners have the log. `Index::MAX` if there are none.
     #[inline]
     pub(super) fn learner_index_min(&self) -> Index {
         self.learners.iter().map(|n| n.index).min().unwrap_or(Index::MAX)
     }
 
+    /// The last entry that can be dropped: a delivered one that every member and learner has, or that is
+    /// beyond the retention limit.
     #[inline]
     fn last_unneeded(&self) -> Index {
         let too_old = if self.retains_all { 0 } else { self.delivered.saturating_sub(RETAINED_ENTRIES_MAX) };

@@ -89,6 +89,7 @@ pub(crate) async fn members(api: &Api, caller: &Caller, params: &Params) -> Resu
         let name = format!("{}{suffix}", info.client_addr.unwrap_or(info.node.addr));
         all.push(member(api, &name, "consul", info.node.addr, info.state));
     }
+    // Consul's WAN list has only servers. Hosts are shown only to a caller who may read all services.
     if let Some(view) = api.catalog().last_known().filter(|_| !params.is_wan && may_read(caller, None)) {
         params.account.hold(Class::Responses, MEMBER_BYTES * view.registry.nodes.iter().count())?;
         all.extend(
@@ -99,6 +100,7 @@ pub(crate) async fn members(api: &Api, caller: &Caller, params: &Params) -> Resu
     response::json(&filter.keep(all.iter().collect(), |member| member).await?, params)
 }
 
+/// A member in Consul's form. Its `role` is "consul" for a server, and "node" for a client agent.
 fn member(api: &Api, name: &str, role: &str, peer_addr: SocketAddr, state: MemberState) -> Json {
     let serf_status = match state {
         MemberState::Alive => 1,
@@ -118,6 +120,7 @@ fn member(api: &Api, name: &str, role: &str, peer_addr: SocketAddr, state: Membe
 
 /// The peer address of the leader; empty without a quorum.
 pub(crate) async fn leader(api: &Api) -> Result<String, Error> {
+    // `sync` is a linearizable read, so it proves that there is a leader.
     if !matches!(timeout(LEADER_TIMEOUT, api.catalog().sync()).await, Ok(Ok(_))) {
         return Ok(String::new());
     }

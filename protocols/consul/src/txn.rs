@@ -42,16 +42,21 @@ struct ErrorJson {
     what: String,
 }
 
+/// Runs a list of operations atomically. If any is refused, none is applied, and the response has the status
+/// 409 and the reasons.
 pub(crate) async fn run(
     keyspace: &Keyspace<'_>,
     params: &Params,
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
+    // A caller without a permission for any key is refused before the body is read. `transact` checks each
+    // key.
     keyspace.authorize_read(Scope::Any)?;
     let bytes_max = keyspace.api.info().settings.consul_request_bytes_max;
     let operations = decode(&body::read_json(body, bytes_max).await?)?;
     let is_write = operations.iter().any(|operation| operation.verb.is_write());
     let mut reader = Reader::new(keyspace, if is_write { Consistency::Default } else { params.consistency });
+    // Only an operation on a prefix may have an empty key.
     let unnamed =
         operations.iter().enumerate().filter(|(_, op)| op.key.as_bytes().is_empty() && !op.verb.is_on_tree());
     let unnamed: Vec<_> =

@@ -45,6 +45,8 @@ impl Previews {
     }
 }
 
+/// Reads the previews of plain keys. If no quorum answers and the request allows it, `Fallback` reads stale
+/// values, and labels the response as stale.
 pub(super) async fn of_plain_keys(api: &Api, body: &Json) -> Answer {
     let (mut fallback, mut previews) = (Fallback::new(api, body), Previews::default());
     for key in requested(body)? {

@@ -27,6 +27,7 @@ fn is_listed(member: &MemberView, all: &[MemberView]) -> bool {
     };
     match member.info.state {
         MemberState::Alive | MemberState::Leaving => true,
+        // A dead durable member is absent until it is replaced.
         MemberState::Dead if member.info.node.id.is_durable() && !member.is_absent => false,
         MemberState::Dead => !all.iter().any(replaces),
         MemberState::Left => false,
@@ -49,6 +50,7 @@ impl Etcd {
     /// listener has an IP address of its own, the addresses of the other members are unknown.
     fn client_address(&self, member: &MemberView, is_own: bool) -> Option<SocketAddr> {
         let Binding::Listener(listener) = self.binding else { return member.info.client_addr };
+        // Only a listener on this node's advertised IP address is assumed to exist at the other members too.
         let ip = listener.ip().to_canonical();
         if ip == self.api.info().client_addr.ip() {
             member.info.client_addr.map(|address| SocketAddr::new(address.ip(), listener.port()))
@@ -70,8 +72,9 @@ impl Etcd {
 impl Cluster for Etcd {
     async fn member_list(&self, _: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         let known = self.members().await?;
-        // After a long isolation the node has forgotten its peers. An error makes clients keep their
-        // endpoints.
+        // After a long isolation the node has forgotten its peers: it knows of replicas on nodes that its
+        // member table lacks, and finds no leader (`proves_missing`). An error makes clients keep their
+        // endpoints, which a short list would replace.
         let mut replicas = self.location().await?.replicas.into_iter().filter_map(|(_, owner)| owner);
         let has_forgotten = replicas.any(|owner| known.iter().all(|m| m.info.node.addr != owner.addr));
         if has_forgotten && self.leadership.proves_missing().await {

@@ -6,6 +6,9 @@
 //! leader has not been heard from for a few seconds. Answered requests and the long poll of the node's watch
 //! hub count as hearing from the leader.
 //!
+//! The *hub* is the node's one subscription to a collection's changes, which all its watchers share. It keeps
+//! a request open at the leader, the *long poll*.
+//!
 //! Invariants:
 //! 1. Waiting is counted in ticks that pass through the event loop's queue, so a paused or overloaded node
 //!    does not mistake its own delay for the loss of the leader.
@@ -207,6 +210,7 @@ impl Leadership {
     /// The highest revision that this node has seen while the monitor ran.
     pub(super) fn last_revision(&self) -> Option<u64> {
         let hub = self.hub.lock().upgrade();
+        // `up_to` is the revision up to which the hub has delivered all changes.
         let watched = hub.map_or(0, |hub| hub.with_delivery_paused(|up_to| up_to));
         Some(watched.max(self.revision.load(Ordering::Relaxed))).filter(|revision| *revision > 0)
     }
@@ -249,6 +253,7 @@ impl Leadership {
         self.state.send_if_modified(|current| core::mem::replace(current, state) != state);
     }
 
+    /// Probes whenever there is doubt, for as long as the monitor exists.
     async fn run(&self, mut member_changes: watch::Receiver<()>) {
         loop {
             tokio::select! {
@@ -274,6 +279,8 @@ impl Leadership {
         }
     }
 
+    /// Repeats the probe until the leader answers, and meanwhile sets the state by the ticks that have
+    /// passed.
     async fn probe_until_answered(&self) {
         let collections = Collections::new(self.node.clone());
         let range = RangeQuery {
@@ -337,6 +344,8 @@ impl Etcd {
             return Ok(());
         }
         let state = self.leadership.known_state().await;
+        // A node that is shutting down does not report the loss of its leader (invariant 2). One that has
+        // left the ring but keeps running does.
         if state == LeaderState::Left || state.has_no_leader() && !self.shutdown.is_cancelled() {
             return Err(Status::unavailable(NO_LEADER));
         }

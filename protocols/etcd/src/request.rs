@@ -126,6 +126,7 @@ fn op(op: &RequestOp, operations_max: usize) -> Result<Op, Status> {
         Some(Request::RequestPut(r)) => put(r),
         Some(Request::RequestDeleteRange(r)) => delete(r),
         Some(Request::RequestTxn(r)) => txn(r, operations_max).map(|t| Op::Txn(Box::new(t))),
+        // This is etcd's error for an empty operation.
         None => Err(Status::invalid_argument(KEY_NOT_FOUND)),
     }
 }
@@ -134,6 +135,8 @@ fn op(op: &RequestOp, operations_max: usize) -> Result<Op, Status> {
 /// returns as JSON. The text `42` must therefore equal both that string and that number.
 fn value_operand(bytes: &Bytes) -> CompareOperand {
     let text = value(bytes);
+    // The operand gets a typed form only if a range would return exactly these bytes for that value. So
+    // `1.50` gets none, and neither do JSON's forms of strings and bytes, which a range returns raw.
     let json = text.as_str().filter(|json| json.len() <= TYPED_OPERAND_BYTES_MAX && !json.starts_with('"'));
     match json.and_then(|json| {
         formats::json::parse(json).ok().filter(|typed| formats::json::to_text(typed) == json)
@@ -151,6 +154,7 @@ fn compare(r: &Compare) -> Result<c::Compare, Status> {
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
+    // If the operand is missing or does not suit the target, it counts as 0 or as empty.
     let (number, bytes) = match &r.target_union {
         Some(
             TargetUnion::Version(n)

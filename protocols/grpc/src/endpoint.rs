@@ -1,4 +1,8 @@
-//! Routes the client port's requests to the services.
+//! Serves the native API on the client port, as an implementation of `Protocol`.
+//!
+//! A call arrives as gRPC, as JSON that is transcoded to gRPC, or as one of many in a stream of
+//! `kvnode.v1.Calls`, which is called *packed*. Small calls of frequent methods are served on the
+//! connection's thread (`fast_path`). All others go to a tonic service that is built for their caller.
 
 use crate::GrpcApi;
 use crate::channel_retries::has_previous_attempts;
@@ -113,6 +117,8 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     let public =
         Route { is_grpc_only: true, has_deadline: true, draining: Draining::Ignore, ..Route::default() };
     let probe = Route { from_public: FromPublic::Probe, ..public };
+    // Calls of `cluster` are meant for this node. Any node could answer those of `data`, so their clients are
+    // moved elsewhere when this one leaves.
     let cluster = Route { needs_auth: true, ..public };
     let data = Route { draining: Draining::Move, ..cluster };
     // A retried commit may already have been applied, so a connection over the limit must not reject it
@@ -167,7 +173,7 @@ impl GrpcEndpoint {
 
     fn grpc_route(&self, path: &str) -> Option<Route> {
         let route = self.service(path)?.route;
-        // Its client repeats the call on the same connection until the handover is complete.
+        // The client of `Leave` repeats the call on the same connection until the handover is complete.
         let draining = if path == methods::cluster::LEAVE { Draining::Keep } else { route.draining };
         Some(Route { draining, ..route })
     }
@@ -197,7 +203,9 @@ impl Protocol for GrpcEndpoint {
         }
         let route = match self.json.get(path) {
             Some(method) => self.grpc_route(method.grpc_uri.path())?,
+            // Raw values in HTTP bodies are routed like calls of the service `Kv`.
             None if path.starts_with(raw_values::PREFIX) => self.grpc_route("/kvnode.v1.Kv/Put")?,
+            // An unknown method is claimed too, so that `call_json` answers it with an error in JSON.
             None => return Some(Route::default()),
         };
         Some(Route { is_grpc_only: false, is_transcoded: true, ..route })
@@ -216,7 +224,8 @@ impl Protocol for GrpcEndpoint {
         if methods::properties(grpc_path).effect == Effect::Read {
             api.account().expect_read();
         }
-        // A JSON call builds no protobuf trees of its values, but its text takes over the memory for them.
+        // This reserves memory for converting the values of replies to protobuf trees. A JSON call builds no
+        // trees, but uses that memory for its text.
         api.account().expect_value_trees();
         if request.uri().path().starts_with(json::PREFIX) {
             return self.call_json(GrpcApi(api, ValueForm::Stored), request);
@@ -240,6 +249,7 @@ impl Protocol for GrpcEndpoint {
         }
     }
 
+    /// Charges a call to its tenant while its message still arrives. A failed login is only refused later.
     fn identify(&self, request: &Request<()>, account: &Account) {
         let caller = self.api.info().access.authenticate(request.headers(), request.extensions());
         account.charge_to_user(&caller.unwrap_or_else(|_| Caller::nobody()));
@@ -254,6 +264,8 @@ impl Protocol for GrpcEndpoint {
         self.api_for(call.request.headers()).serve_single(call);
     }
 
+    /// A call takes the fast path only if its whole message has arrived. `false` tells `declines` that the
+    /// call is not a retry of its gRPC channel.
     fn packing(&self, path: &str, message: Option<&[u8]>) -> Packing {
         if fast_path::method(path).is_some() && message.is_some_and(|m| !fast_path::declines(path, false, m))
         {

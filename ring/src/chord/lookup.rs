@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 pub(super) enum LookupPurpose {
     /// The caller requested it with `Chord::lookup`.
     Caller,
-    /// It fixes this finger.
+    /// It refreshes the finger, or routing entry, with this number.
     Finger(u32),
     /// A self-lookup: this node looks up its own position, to learn how other nodes see the ring there.
     OwnPosition,
@@ -47,6 +47,7 @@ pub(super) struct Lookup {
 #[derive(Clone, Debug)]
 pub(super) struct Lookups {
     open: BTreeMap<u64, Lookup>,
+    /// The last id that was allocated.
     last: u64,
     pub(super) reply_timeout: Duration,
     queries_max: u32,
@@ -109,7 +110,8 @@ impl Lookups {
         Some(node)
     }
 
-    /// Adds the candidates from a `Closer` reply. Returns whether to send the next query now.
+    /// Adds the candidates from a `Closer` reply, in which a node names others that are closer to the
+    /// position. Returns whether it answers the query in flight, so that the next query is due.
     pub(super) fn on_closer(&mut self, from: NodeRef, id: u64, peers: &[Peer]) -> bool {
         let Some(lookup) = self.open.get_mut(&id) else { return false };
         lookup.candidates.extend(peers.iter().take(CANDIDATES_MAX));
@@ -158,6 +160,7 @@ impl Lookup {
     /// Removes and returns the candidate that most closely precedes the position.
     fn nearest(&mut self) -> Option<NodeRef> {
         self.candidates.retain(|c| !self.queried.contains(&c.node.id));
+        // The order is clockwise from the position, so its closest predecessors come last.
         self.candidates.sort_unstable_by_key(|c| c.rank_from(self.position));
         self.candidates.dedup();
         let surplus = self.candidates.len().saturating_sub(CANDIDATES_MAX);

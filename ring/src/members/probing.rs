@@ -1,8 +1,15 @@
 //! The failure detector's periodic step: probing, suspicion, dissemination and anti-entropy.
 //!
-//! A *monitored* member is pinged whenever it is silent. In a small ring every member is monitored. In a
-//! large ring the neighbours by position are, and a random member is pinged now and then. A member that does
-//! not respond is probed again at every step.
+//! A *ping* is one message. To *probe* a member is here to ping it again and again, directly and through
+//! relays, until it answers or is declared dead. Its `probe_state` is set meanwhile. The pings are numbered,
+//! and in the code that number is called `probe` too.
+//!
+//! A *monitored* member is probed whenever it is silent. In a small ring every member is monitored. In a
+//! large ring the neighbours by position are, and a random member is probed now and then.
+//!
+//! *Updates* of the member table travel on the pings. An *urgent* one, which changes the membership, also
+//! gets pings of its own. A *digest* summarizes the table, so that two nodes can find where theirs differ. A
+//! *detour* is the route through a relay to a member whose direct link is broken (`detours`).
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM, section 3; Dadgar, Phillips, Currey 2018, Lifeguard.
 
@@ -31,6 +38,7 @@ pub(super) struct ProbeSchedule {
     step: Option<Time>,
     /// When urgent updates are next sent to random members.
     round: Time,
+    /// When the next digest is sent.
     digest: Time,
     /// When the next dead member is pinged, and the detours are checked.
     dead_probe: Time,
@@ -119,7 +127,8 @@ impl Members {
     }
 
     /// Called when the connection to `peer` breaks or cannot be established. The peer is probed immediately,
-    /// both directly and indirectly, and is suspected sooner if it does not respond.
+    /// both directly and indirectly, and is suspected sooner if it does not respond. Nothing happens if the
+    /// break is known already, or the peer is reached through a relay.
     pub fn connection_lost(&mut self, now: Time, peer: NodeId) {
         if self.relay_to(peer).is_some() {
             return;
@@ -173,6 +182,7 @@ impl Members {
         self.schedule.digest = Time(now.0.saturating_add(self.rng.next_u64() % spread));
     }
 
+    /// Keeps the time in which this node did not run from counting as the probed members' silence.
     fn discount_stall(&mut self, now: Time, stall: Duration) {
         for id in &self.probing {
             if let Some(p) = self.table.others.get_mut(id).and_then(|m| m.probe_state.as_mut()) {
@@ -217,13 +227,17 @@ impl Members {
         new.count() >= self.config.monitor_all_max
     }
 
+    /// Suspects or declares dead each probed member that has been silent for long enough. Pings each one that
+    /// is not dead again, unless the ack of its last ping may still be on its way.
     fn advance_probes(&mut self, now: Time) {
+        // `is_mass_join` reads the whole table, so it is asked only if some member is lost.
         let suspects =
             self.probing.iter().filter_map(|id| self.get(*id)).any(|m| self.contact(now, m) >= Contact::Lost);
         let doublings_min = if suspects && self.is_mass_join(now) { MASS_JOIN_TIMEOUT_DOUBLINGS } else { 0 };
         for id in core::mem::take(&mut self.probing) {
             let (relays, round_trip) = (self.schedule.members.len(), self.round_trip(id));
             let Some(m) = self.table.others.get_mut(&id) else { continue };
+            // A member without a state has answered, and so leaves `probing`.
             let Some(probe_state) = m.probe_state.as_mut() else { continue };
             probe_state.round_trip = round_trip;
             // Earlier pings shorten the allowance for the round trip. They count only for a monitored member,
@@ -239,6 +253,7 @@ impl Members {
                 now,
                 m.is_suspected,
                 m.timeout_doublings.max(doublings_min),
+                // Whether there is another member to ping it through.
                 relays > 1,
             ) {
                 ProbeVerdict::Dead => {
@@ -292,7 +307,8 @@ impl Members {
         }
     }
 
-    /// Pings the monitored members that keep sending, or whose round trip is uncertain.
+    /// Pings the monitored members whose periodic ping is due, even if they are not silent. Only an answer
+    /// shows that a member can receive, and measures its round trip.
     fn ask_for_answers(&mut self, now: Time) {
         let is_due = |id: &&NodeId| self.get(**id).is_some_and(|m| now >= m.next_ping(&self.config));
         for id in self.schedule.monitored.iter().filter(is_due).copied().collect::<Vec<_>>() {
@@ -443,6 +459,8 @@ impl Members {
         true
     }
 
+    /// Tells one dead member of its death, taking them in turn by id, so that one that is alive can refute
+    /// it. Replaced members take separate and rarer turns.
     fn probe_next_dead(&mut self, now: Time) {
         // A replaced member that returns makes contact itself, unless all addresses have changed.
         if now >= self.schedule.replaced_probe {

@@ -39,6 +39,8 @@ fn range_without_prefix(range: &KeyRange, access: Access) -> Option<RangePermiss
     has_no_prefix.then_some(RangePermission { key, until: Some(until), write })
 }
 
+/// The narrowest grant for some keys of a collection. `Scope::Any` stands for a request that names no key,
+/// such as granting a lease, so the prefix is left to the administrator.
 fn grant_in(collection: &Key, access: Access, scope: Scope<'_>) -> Grant {
     let collection = suggested(collection.as_bytes(), "NAME");
     if let Scope::Range(span) = scope
@@ -70,7 +72,8 @@ fn missing_grant(permission: Permission<'_>) -> Grant {
 }
 
 /// The start of the fix for a user who asks for a plain key, and has permissions only inside collections.
-/// Empty for any other user.
+/// Empty for any other user. It names the user's etcd key space if the user has permissions there, and
+/// otherwise the first collection.
 fn own_collection_hint(entry: &EffectivePermissions, permission: Permission<'_>) -> String {
     let is_lost =
         matches!(permission, Permission::Read(_) | Permission::Write(_)) && entry.readable().next().is_none();
@@ -85,6 +88,8 @@ fn own_collection_hint(entry: &EffectivePermissions, permission: Permission<'_>)
     }
 }
 
+/// The error for a user who lacks `permission`, with the command that would grant it. `entry` has the
+/// permissions of the user and of its roles.
 pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permission<'_>) -> Diagnostic {
     let grant = missing_grant(permission);
     let has_prefixes =

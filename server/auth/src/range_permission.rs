@@ -41,12 +41,15 @@ impl RangePermission {
     pub(crate) fn allows(&self, access: Access, scope: Scope<'_>) -> bool {
         let (first, end) = match scope {
             _ if access > self.access() => return false,
+            // The request names no key, so a permission for any part of the collection is enough.
             Scope::Any => return true,
             Scope::All => (&[][..], &RangeEnd::Unbounded),
             Scope::Key(key) => (key.as_bytes(), &RangeEnd::SingleKey),
             Scope::Range(range) => (range.from.as_bytes(), &range.until),
         };
         let own = self.key.as_bytes();
+        // The scope must start at or after `own`, and end within the permission. An empty limit is no limit,
+        // and `None` permits only the key `own`.
         match (self.until.as_deref().map(str::as_bytes), end) {
             _ if first < own => false,
             (Some([]), _) => true,

@@ -76,6 +76,7 @@ impl Storage for Directory {
     }
 
     fn list(&self, prefix: &str) -> Result<BTreeMap<String, u64>, Diagnostic> {
+        // One more than the limit shows whether there are too many.
         let files = self.first_files(|name| name.starts_with(prefix), FILES_MAX + 1)?;
         if files.len() > FILES_MAX { Err(too_many_files(&self.location())) } else { Ok(files) }
     }
@@ -113,14 +114,17 @@ impl Storage for Directory {
         self.start(&partial(name))
     }
 
+    /// Writes under the final name at once, without `NAME.partial`.
     fn create_unmarked(&self, name: &str, _: u64) -> Result<Box<dyn Upload + '_>, Diagnostic> {
         self.start(name)
     }
 
+    /// Unlike a bucket, a directory keeps no hidden parts of an upload.
     fn abort(&self, _: &str) -> Result<(), Diagnostic> {
         Ok(())
     }
 
+    /// The rename in `publish` takes the place of a receipt.
     fn confirm(&self, _: &str) -> Result<(), Diagnostic> {
         Ok(())
     }

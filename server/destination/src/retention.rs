@@ -29,11 +29,13 @@ pub(crate) struct Plan {
     pub(crate) surplus: Vec<BackupName>,
     /// The chains from this sequence number on keep their deltas.
     pub(crate) window_start: u64,
-    /// So do these, in or after which the ring shrank.
+    /// The sequence numbers of further chains that keep their deltas, because the ring shrank in or after
+    /// them.
     pub(crate) losses: BTreeSet<u64>,
 }
 
-/// `all` has the full backups with their sizes. Both lists are in the order of their sequence numbers.
+/// Decides what stays. `all` has the full backups with their sizes. Each of `marks` says by how much the ring
+/// shrank during one chain. Both lists are in the order of their sequence numbers.
 pub(crate) fn plan(all: &[(BackupName, u64)], marks: &[LossMark]) -> Plan {
     let names = || all.iter().map(|(name, _)| *name);
     let mut kept: BTreeSet<BackupName> = names().rev().take(RECENT).collect();
@@ -41,11 +43,11 @@ pub(crate) fn plan(all: &[(BackupName, u64)], marks: &[LossMark]) -> Plan {
         let mut periods = BTreeSet::new();
         kept.extend(names().rev().filter(|name| periods.insert(name.time_s / length_s)).take(count));
         if periods.len() < count {
-            // A young ring can go back to its start.
+            // The ring is younger than these periods, so its first backup stays too.
             kept.extend(names().next());
         }
     }
-    // Only the losses since the oldest backup that stays anyway count.
+    // Only the losses since the oldest backup that stays anyway count. `within_reach` is that backup's index.
     let within_reach = all.partition_point(|(name, _)| Some(name) < kept.first());
     let pairs = || all.windows(2).enumerate().rev().map(|(index, pair)| (index, pair[0], pair[1]));
     let between_bases = pairs()

@@ -1,4 +1,5 @@
-//! Combines the answers of the authority and of the recursors.
+//! Answers a DNS query. Names in this server's zone are answered by the *authority*. Others go to the
+//! *recursors*, the resolvers of `--dns-recursor`, if the client asks for that and may use them.
 
 use crate::query::Query;
 use crate::recursor::Recursors;
@@ -46,7 +47,7 @@ impl Responder {
         query.question.as_ref().is_some_and(|question| self.authority.apex().zone_of(&question.name))
     }
 
-    /// The encoded response.
+    /// The encoded response. `None` if it cannot be encoded, and the client then gets none.
     pub(crate) async fn respond(&self, request: &Request) -> Option<Vec<u8>> {
         let offers_recursion = self.recursors.serves(request.client_ip);
         let answer = self.answer(request, offers_recursion && request.query.header.recursion_desired).await;
@@ -67,7 +68,8 @@ impl Responder {
             };
         }
         let mut answer = self.authority.answer(query, *local_ip).await;
-        // A stub resolver does not follow an alias itself.
+        // A stub resolver does not follow an alias itself, so one that leads out of the zone is resolved
+        // here.
         if let Some(RData::CNAME(alias)) = answer.records.last().map(|record| &record.data)
             && recurses
             && question.query_type != RecordType::CNAME

@@ -1,8 +1,11 @@
 //! What a client protocol implements in order to be served on the client port.
 //!
-//! A protocol claims paths with [`Protocol::route`] and answers them with [`Protocol::call`], off the
-//! connection's thread. That is all that it needs. It may also serve its most frequent calls on the
-//! connection's thread, where nothing may block.
+//! The port's *router* applies each path's `Route`, and passes the request to its protocol. A protocol claims
+//! paths with [`Protocol::route`], and answers them with [`Protocol::call`] in a runtime apart from the
+//! connection's thread, which is the *slow path*. That is all that it needs.
+//!
+//! It may also serve its most frequent calls on the connection's thread, where nothing may block. A *packed*
+//! call is one of many that share a stream.
 
 use crate::body::ClientBody;
 use crate::client_identity::{ClientAddress, ClientIdentity};
@@ -62,10 +65,10 @@ pub trait Protocol: Send + Sync {
         None
     }
 
-    /// Names the tenant of such a call whose message is still arriving.
+    /// Names the tenant of a call on the fast path while its message is still arriving.
     fn identify(&self, _request: &Request<()>, _account: &Account) {}
 
-    /// Whether the message of such a call needs [`Protocol::call`] after all.
+    /// Whether the message of a call on the fast path needs [`Protocol::call`] after all.
     fn declines(&self, _request: &Request<()>, _message: &[u8]) -> bool {
         false
     }
@@ -146,10 +149,11 @@ pub enum FromPublic {
     Probe,
 }
 
-/// Whether a call makes its connection one whose client is moved to another node when this one leaves.
+/// A node that leaves moves its clients to other nodes. This says what a call means for the move of its
+/// connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Draining {
-    /// It does: any node could have answered the call.
+    /// Any node could have answered the call, so its connection is moved.
     #[default]
     Move,
     /// The call is meant for this node, and changes nothing about the connection.

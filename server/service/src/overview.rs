@@ -47,8 +47,9 @@ fn is_gone(m: &MemberView) -> bool {
     m.condition.life == Life::Left || m.info.state == MemberState::Dead && !m.is_absent
 }
 
-/// The dead nodes that have left a ring with fewer nodes than replicas. If the ring lacks N nodes, they are
-/// among the N that have gone last.
+/// The dead nodes that are still missed, because the ring has fewer nodes than replicas without them. If it
+/// lacks N nodes, these are the dead ones among the N that have gone last. One that has left on purpose is
+/// not reported.
 fn unreplaced(members: &[MemberView], replicas: usize) -> Vec<NodeRef> {
     let vacancies = replicas.saturating_sub(members.iter().filter(|m| can_take_data(m)).count());
     let mut gone: Vec<&MemberView> =
@@ -67,6 +68,7 @@ impl Api {
         let findings = findings::all(self, &s, &members, quotas);
         let largest = self.largest(&s, &members, QUOTAS_GRACE).await;
         let missing = self.awaited_members(&s, &members).await?;
+        // A limit of 0 means that gossip has brought no load of that member.
         let loads = members.iter().map(|m| &m.info).filter(|m| m.load.data_bytes_max > 0);
         Ok(Overview {
             causes: causes::group(findings.clone(), &missing),
@@ -81,8 +83,8 @@ impl Api {
         })
     }
 
-    /// The members that do not respond, by address. A dead memory-only node counts only until other nodes
-    /// have taken its place.
+    /// The members that do not respond, ordered by address. A dead memory-only node counts only until other
+    /// nodes have taken its place.
     async fn awaited_members(
         &self,
         s: &NodeStatus,
@@ -108,6 +110,7 @@ impl Api {
         let identity = |n: NodeRef| (n.addr, n.id.is_durable().then_some(n.id));
         let mut awaited: BTreeMap<_, _> =
             awaited.into_iter().chain(silent).map(|n| (identity(n), n)).collect();
+        // A live member is not missing, and neither is a memory-only node whose address it has taken.
         for member in members.iter().filter(|m| m.condition.is_live()) {
             awaited.remove(&identity(member.info.node));
             awaited.remove(&(member.info.node.addr, None));

@@ -1,4 +1,6 @@
-//! Creates, deletes and moves a whole WAL, called *log* here.
+//! Creates, deletes and moves a whole WAL, called *log* here. A log is its *segment* files and an *identity
+//! file*, which names its node. Under the name `IDENTITY_PENDING`, that file says that the segments beside it
+//! are worthless.
 //!
 //! `kvnode data recover` installs a new log by way of three folder names. The log is written in
 //! `recovered.tmp`, which is renamed to `recovered.complete` to commit. After the old log is set aside, the
@@ -56,7 +58,9 @@ pub(crate) fn delete_log(folder: &Folder) -> Result<(), Error> {
     folder.sync()
 }
 
-/// Moves the contents of a folder into a new subfolder, and returns its path.
+/// Moves the log and the other contents of a folder into a new subfolder, and returns its path, or `None` if
+/// there is nothing to move. Creating `SET_ASIDE_PENDING` commits the operation, and a later call finishes
+/// it.
 pub(crate) fn set_aside(folder: &Folder) -> Result<Option<PathBuf>, Error> {
     let listing = folder.list()?;
     if !listing.has(SET_ASIDE_PENDING) && listing.contents().next().is_none() {
@@ -77,7 +81,7 @@ pub(crate) fn set_aside(folder: &Folder) -> Result<Option<PathBuf>, Error> {
     Ok(Some(folder.path.join(name)))
 }
 
-/// Replaces the log by the one in [`RECOVERED_PENDING`]. Returns the path of the old one.
+/// Replaces the log by the one in [`RECOVERED_PENDING`]. Returns the path of the old one, if there was one.
 pub(crate) fn install_recovered(folder: &Folder) -> Result<Option<PathBuf>, Error> {
     folder.rename(RECOVERED_PENDING, RECOVERED_COMPLETE)?;
     finish_interrupted(folder)
@@ -101,6 +105,7 @@ pub(crate) fn finish_interrupted(folder: &Folder) -> Result<Option<PathBuf>, Err
         folder.rename(RECOVERED_COMPLETE, RECOVERED_MOVING)?;
         folder.sync()?;
     } else if !listing.has(RECOVERED_MOVING) {
+        // Only a set-aside was interrupted, and there is no log to install.
         return Ok(old);
     }
     let moving = folder.child(RECOVERED_MOVING);

@@ -1,4 +1,5 @@
-//! The TLS configuration of a health check. It verifies no host name, since a probe sends no secrets.
+//! The TLS configuration with which `kvnode healthcheck` makes its HTTP request to a node, the *probe*. It
+//! verifies no host name, since a probe sends no secrets.
 
 use crate::options::ClientOptions;
 use config::Settings;
@@ -22,12 +23,12 @@ impl ProbeTls {
         ProbeTls(config(&target.files, target.secret_source.as_ref(), target.ring_authorities()))
     }
 
-    /// For a node that does not have the secret that the probe has read.
+    /// Accepts any certificate. It is for a second try at a node whose certificate could not be verified.
     pub(super) fn unverified() -> ProbeTls {
         ProbeTls(Credentials::danger_to_any_server(PROTOCOLS))
     }
 
-    /// `None` if the node has no TLS.
+    /// The configuration that follows from a node's own settings. `None` if the node has no TLS.
     pub(super) fn of_node(settings: &Settings) -> Option<ProbeTls> {
         Some(ProbeTls(config(&settings.security.as_ref()?.files, settings.secret.as_ref(), Vec::new())))
     }
@@ -40,12 +41,13 @@ fn config(
 ) -> Result<Arc<ClientConfig>, Error> {
     let certificates = match secret.map(SecretSource::read) {
         Some(Ok(secrets)) => secrets.issue(Holder::CommandLine, tls::now())?,
-        // The file may be readable only by the node, or damaged while the node serves with its last valid
-        // version.
+        // The secret's file may be readable only by the node, or damaged while the node serves with its last
+        // valid version. The node must not count as unhealthy for that, so any certificate is accepted.
         Some(Err(_)) => return Credentials::danger_to_any_server(PROTOCOLS),
         None => SecretCertificates { authorities, own: None },
     };
-    // The key may be readable only by the node, which may not require a client certificate anyway.
+    // The private key may be readable only by the node. The probe then goes without a client certificate,
+    // which the node may not require.
     let without_key = Files { ca: files.ca.clone(), ..Files::default() };
     files.load_with(&certificates).or_else(|_| without_key.load_with(&certificates))?.to_node(PROTOCOLS)
 }

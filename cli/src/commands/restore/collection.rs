@@ -74,6 +74,7 @@ impl Job<'_> {
             Ok(swapped) => swapped,
             Err(report) => {
                 let cancel = v1::CancelCollectionRestoreRequest { collection: name.to_owned(), restore };
+                // A failure is ignored, because the copy then expires (invariant 2).
                 let _ = tokio::time::timeout(CANCEL_TIME_MAX, self.client.cancel_collection_restore(cancel))
                     .await;
                 return Err(report);
@@ -114,8 +115,9 @@ impl Job<'_> {
         Ok(true)
     }
 
-    /// The lowest revision for the restored collection. Under the same name in the same ring, its revision is
-    /// already above all that it has issued. Otherwise it must jump above those of the source.
+    /// The lowest revision for the restored collection. It has to exceed all that clients of the source may
+    /// have seen, even after the backup. If the collection is restored over itself, the ring ensures that,
+    /// and the file's revisions are enough. Otherwise `version_above_source` jumps ahead by the clock.
     async fn first_version(&self, has_same_name: bool) -> u64 {
         if let Some(header) = self.summary.header.as_ref().filter(|_| has_same_name)
             && self.client.status().await.is_ok_and(|status| status.ring == format!("r-{:016x}", header.ring))
@@ -161,8 +163,9 @@ impl Job<'_> {
         Ok((self.swap(v1::FinishCollectionRestoreRequest { collection, restore, overwrite }).await?, expired))
     }
 
-    /// The swap uses up the staged copy, so it is applied at most once. But after an attempt with an unknown
-    /// outcome, a copy that is gone may have been swapped in or discarded.
+    /// Replaces the collection with the staged copy, and returns the new revision. The swap uses up the copy,
+    /// so it is applied at most once and can be retried. But after an attempt with an unknown outcome, a copy
+    /// that is gone may have been swapped in or discarded.
     async fn swap(&self, request: v1::FinishCollectionRestoreRequest) -> Result<u64, Diagnostic> {
         let (mut retry, mut unknown) = (Retry::new(self.format), None);
         let last = loop {
@@ -178,6 +181,7 @@ impl Job<'_> {
             }
         };
         match unknown {
+            // This attempt still found the staged copy, so no earlier one has swapped it in.
             _ if last.code == errors::COLLECTION_NOT_EMPTY => Err(last),
             None => Err(not_restored(&request.collection, last)),
             Some(cause) => Err(Diagnostic::new(

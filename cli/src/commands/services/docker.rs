@@ -55,7 +55,9 @@ pub(super) fn engine(flag: Option<Engine>) -> Result<Engine, Diagnostic> {
     })
 }
 
-/// Tells from the addresses of the ring's nodes whether any is on another host than the engine.
+/// Tells from the addresses of the ring's nodes whether any is on another host than the engine. Nodes at this
+/// machine's addresses or in the engine's bridge networks are not. If some are, it guesses the address at
+/// which they reach the host.
 pub(super) async fn guess_host(engine: &Engine, mut nodes: Vec<SocketAddr>) -> Host {
     nodes.retain(|node| !host_address::is_own(node.ip()));
     if nodes.is_empty() {
@@ -66,7 +68,8 @@ pub(super) async fn guess_host(engine: &Engine, mut nodes: Vec<SocketAddr>) -> H
     if nodes.is_empty() {
         return Host::Alone;
     }
-    // This process may run in a container, or on another machine than the engine.
+    // This process may run in a container, or on another machine than the engine. Its own address is the
+    // host's only if it uses the engine's local socket, and the address is in none of the engine's networks.
     let is_of_host =
         |ip: &_| matches!(engine, Engine::Socket(_)) && !bridges.contains(*ip) && !overlays.contains(*ip);
     Host::Guessed(host_address::towards(&nodes).filter(is_of_host))
@@ -137,6 +140,7 @@ impl Follower {
         let (mut listed_at, mut reported_at) = (Instant::now(), None);
         loop {
             let Err(e) = self.follow_events(&instances, &mut listed_at).await;
+            // Only the first failure after each successful list is logged.
             if reported_at.replace(listed_at) != Some(listed_at) {
                 log(
                     Level::Error,
@@ -150,6 +154,8 @@ impl Follower {
         }
     }
 
+    /// Reads and publishes the list after each batch of events, and periodically. Returns only when the
+    /// engine fails.
     async fn follow_events(
         &mut self,
         instances: &[watch::Sender<Instances>; 2],
@@ -247,7 +253,8 @@ impl Follower {
         Ok([entries, reports])
     }
 
-    /// Asks the engine only about new containers.
+    /// Adds the exposed ports of the containers that have no port in the list or in a label. It asks the
+    /// engine only about new containers.
     async fn add_unlisted_ports(
         &mut self,
         containers: impl Iterator<Item = &mut Container>,
@@ -263,8 +270,9 @@ impl Follower {
         Ok(())
     }
 
-    /// Asks the engine only about new networks. A manager of a swarm answers this call slowly or not at all
-    /// while the swarm has no quorum.
+    /// Finds out which of the containers' networks are overlay networks. It asks the engine only if one is
+    /// new, because a manager of a swarm answers this call slowly or not at all while the swarm has no
+    /// quorum.
     async fn classify_networks(&mut self, containers: impl Iterator<Item = &Container>) -> io::Result<()> {
         let names: BTreeSet<&str> =
             containers.flat_map(|container| self.site.networks_to_classify(container)).collect();

@@ -42,6 +42,7 @@ pub(super) async fn run(what: UserCommand, target: &ClientOptions) -> Result<Out
             ring.confirm(edit.unconfirmed_effect())?;
             retried(async || ring.edit(&edit).await).await?
         }
+        // The empty name selects all. `true` adds the columns that only the ring's users have.
         UserCommand::List => list::users(&users(&ring.client, "").await?, true),
         UserCommand::Tokens { name } => {
             list::tokens(&ring.user(&name).await?.ok_or_else(|| ring.unknown(&name))?)
@@ -74,6 +75,7 @@ pub(super) async fn run(what: UserCommand, target: &ClientOptions) -> Result<Out
     Ok(output)
 }
 
+/// Repeats a change whose write has failed because the user or role was changed after it was read.
 async fn retried(change: impl AsyncFn() -> Result<Output, Diagnostic>) -> Result<Output, Diagnostic> {
     for _ in 1..ATTEMPTS_MAX {
         match change().await {
@@ -85,6 +87,7 @@ async fn retried(change: impl AsyncFn() -> Result<Output, Diagnostic>) -> Result
 }
 
 impl Ring {
+    /// Asks on a terminal before a change with this effect. `None` needs no question, and scripts get none.
     fn confirm(&self, effect: Option<String>) -> Result<(), Diagnostic> {
         effect
             .filter(|_| has_terminal())
@@ -136,7 +139,10 @@ impl Ring {
         }
         let mut user = former.as_ref().map(RingUser::from_wire);
         let mut output = edit.apply(&mut user)?;
+        // The write keeps the user's etcd password only if it has `has_password` set. A new user has the
+        // revision 0.
         let v1::User { revision, mut has_password, .. } = former.unwrap_or_default();
+        // `only` asks for the new token to be the user's only one.
         if has_password && let UserEdit::Token { only: true, remove_password, .. } = edit {
             has_password = !remove_password;
             // The token of a login is derived from the password, so it can only be revoked together with
@@ -155,7 +161,8 @@ impl Ring {
         self.apply(request, output).await
     }
 
-    /// Can be repeated after an interruption, because users that are already the same are skipped.
+    /// Adds the users of a users file. It can be repeated after an interruption, because users that are
+    /// already the same are skipped.
     async fn import(&self, path: &Path, may_overwrite: bool) -> Result<Output, Diagnostic> {
         let file = UsersFile::read(path)?;
         let present: BTreeMap<String, v1::User> =

@@ -29,7 +29,8 @@ pub const OUTPUT_BYTES_MAX: usize = 512;
 pub enum Kind {
     /// A [`CheckRecord`].
     Check,
-    /// A [`Marker`] on a lease, which exists until the TTL of its check expires.
+    /// A [`Marker`] for a check with a TTL. It is on a lease, and so disappears if the check is not updated
+    /// in time.
     Heartbeat,
     /// A [`NodeRecord`].
     Node,
@@ -145,7 +146,8 @@ pub struct ServiceRecord {
     pub address: String,
     /// It may be 0.
     pub port: u16,
-    /// The address of the client that registered it, for a node without a record.
+    /// The address of the client that registered it. It serves as the node's address if the node has no
+    /// record.
     pub agent_address: Option<IpAddr>,
     /// Labels by which clients select instances.
     pub tags: Vec<String>,
@@ -188,7 +190,8 @@ pub struct CheckRecord {
     /// If set, the check is critical while it has no heartbeat.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_s: Option<u64>,
-    /// The exact TTL, if it is below a second and was registered through an agent.
+    /// The exact TTL, if it is below a second, which `ttl_s` cannot express, and was registered through an
+    /// agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub short_ttl_ms: Option<u32>,
     /// Its instance is deregistered when the check has been critical for this long.
@@ -197,7 +200,8 @@ pub struct CheckRecord {
     /// A limit on its output that is lower than [`OUTPUT_BYTES_MAX`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output_bytes_max: Option<usize>,
-    /// The revision just before its last recovery. Sessions that were tied to it earlier have to end.
+    /// The last revision at which it was critical, if it has recovered since. A session that was tied to the
+    /// check before then has to end, however brief the failure was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub critical_at: Option<u64>,
     /// Consul's `Definition`, for the external program that runs it.
@@ -269,7 +273,8 @@ pub struct ProbeThresholds {
     pub critical: u64,
 }
 
-/// A check that the ring runs.
+/// A check that the ring runs. A runner that cannot reach the target may be cut off itself, so it hands the
+/// check to another runner for a second opinion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeRecord {

@@ -1,4 +1,7 @@
-//! A standby or a demoted ring: the requests to the node that coordinates a step, and its replies.
+//! The requests with which the server drives a standby or a demotion through its core, and their replies.
+//!
+//! Each concerns all or many partitions. A standby moves to another backup in *steps*, such as collecting
+//! changes and applying them (`StandbyStep`). All steps of one such attempt carry the number of its stage.
 
 use ring::{PartitionId, Partitions};
 use store::backup::{BackupPage, BackupPosition};
@@ -10,15 +13,17 @@ use store::standby::StandbyStep;
 pub enum StandbyRequest {
     /// Reads the state of every partition. The reply is [`StandbyReply::States`].
     Inspect,
-    /// Takes a step in every partition, or for `Stage` in those of the changes. `Apply` is repeated until
-    /// nothing is left. The reply is [`StandbyReply::Done`] or [`StandbyReply::Refused`].
+    /// Takes a step in every partition. The step `Stage`, which adds changes, goes only to their partitions,
+    /// and `Apply` is repeated until nothing is left. The reply is [`StandbyReply::Done`] or
+    /// [`StandbyReply::Refused`].
     Step {
-        /// The stage.
+        /// The number of the stage to which the step belongs.
         stage: u64,
         /// The step.
         step: StandbyStep,
     },
-    /// Reads a page of each of these partitions, after a position. The reply is [`StandbyReply::Pages`].
+    /// Reads a page of each of these partitions, after a position or for `None` from its start. The reply is
+    /// [`StandbyReply::Pages`].
     Read(Vec<(PartitionId, Option<BackupPosition>)>),
     /// Closes every partition of an open ring to clients, at this stage. The reply is as for `Step`. Needs
     /// feature level 8.

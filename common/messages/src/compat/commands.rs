@@ -2,6 +2,9 @@
 //!
 //! Only the variants that this release adds are named, and those that can contain one. The module
 //! `message::protocol::tests` fails for a new variant until it is listed there.
+//!
+//! A command needs the highest level among its contents, which `Level::and` computes. Some arms can only
+//! yield `Level::OLDEST` today, because this release adds nothing that they can contain.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
 
@@ -88,6 +91,7 @@ impl LevelMin for KeyAccess {
     fn level_min(&self) -> Level {
         match &self.access {
             Access::Update(change) => change.level_min(),
+            // A lock on this pseudo-key marks a transaction that has listed plain keys.
             _ if self.key.as_bytes() == LISTING_FLAG => Capability::ListingTransactions.level(),
             _ => Level::OLDEST,
         }

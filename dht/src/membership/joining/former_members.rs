@@ -25,6 +25,7 @@ pub(super) struct FormerMembers(Vec<NodeRef>);
 
 impl FormerMembers {
     pub(super) fn of(ctx: &Context) -> FormerMembers {
+        // With `--create`, a node waits for no earlier ring.
         if !ctx.config.waits_for_seeds {
             return FormerMembers::default();
         }
@@ -53,7 +54,8 @@ impl FormerMembers {
 }
 
 impl Joining {
-    /// Handles the answer of the node that listens at an address.
+    /// Handles the answer to a probe. If it is from another node than the former member, that member has
+    /// ended.
     pub(crate) fn on_identity_reply(&mut self, ctx: &mut Context, from: NodeRef) {
         if self.former_members.contains(from) {
             self.send_join(ctx, from.addr);

@@ -1,4 +1,12 @@
-//! What a node keeps in memory about its shared logs. A restart loses all of it.
+//! What a node keeps in memory about its shared logs, which have ids of the type `PartitionId` too. A restart
+//! loses all of it.
+//!
+//! A partition joins in three steps (`joins`). Its leader gets an *invitation* from the shared log's leader,
+//! and logs `Join`. Each member reports that entry. The shared log's leader then *adopts* the partition, and
+//! so begins to decide its entries, or cancels the join.
+//!
+//! A shared log's snapshot has only each partition's last index. A member that is offered one can install it
+//! only when its replicas have reached those indexes (`catch_up`).
 
 use crate::context::Context;
 use messages::Message;
@@ -17,14 +25,15 @@ pub(in crate::replication) struct Sharing {
     /// The logs that were dropped although a member may be alive. They must not be created again without
     /// their votes.
     pub(super) forgotten: BTreeSet<PartitionId>,
-    /// The partitions whose replicas differ.
+    /// The partitions whose replicas differ. They do not join, and are released if they are joined.
     pub(super) disputed: Vec<PartitionId>,
     /// The replicas that were ahead of their shared logs when this node started from a repaired directory,
     /// each with its decided index at that time.
     pub(super) recovered_ahead: BTreeMap<PartitionId, Index>,
     /// No partition begins to join before this time, so that many joins are spread out.
     pub(super) next_joins: Time,
-    /// When `tend_shared_logs` is due, apart from its regular calls.
+    /// When `tend_shared_logs`, which takes the next steps of joins and releases, is due before its next
+    /// regular call.
     pub(in crate::replication) next_tending: Option<Time>,
 }
 
@@ -60,8 +69,8 @@ pub(super) struct LogState {
     /// The earliest times of the next request for the partitions' entries, and for this log's snapshot.
     pub(super) next_catch_up: Time,
     pub(super) next_snapshot_request: Time,
-    /// Since when another replica of a joined partition is known to be ahead, while this log has decided
-    /// nothing.
+    /// Since when a local replica has waited for this log to bring it level with another replica, while this
+    /// log has decided nothing. After a timeout, the replica fetches a snapshot instead.
     pub(super) outrun_since: Option<Time>,
 }
 
@@ -85,24 +94,28 @@ impl Standing {
     }
 }
 
-/// What the leader keeps during its term.
+/// What this node keeps during its *term*: the time in which it leads the shared log under one ballot.
 #[derive(Debug, Default)]
 pub(super) struct Term {
     pub(super) draft: Draft,
     /// The index and size of each undecided entry with parts, and the sum of those sizes.
     pub(super) undecided: VecDeque<(Index, usize)>,
     pub(super) undecided_bytes: usize,
-    /// The partitions know that the entries up to this index were sent.
+    /// The partitions have been told that their parts of the entries up to this index were sent, so that
+    /// their reads wait for those parts.
     pub(super) marked_up_to: Index,
     /// The `Join` entries that members have reported, each as its partition and index.
     pub(super) candidates: BTreeMap<(PartitionId, Index), Candidate>,
-    /// The partitions whose release is undecided, and those among them that the next flush proposes.
+    /// The partitions whose release is not decided yet.
     pub(super) releasing: BTreeSet<PartitionId>,
+    /// Those of `releasing` whose release has yet to be proposed.
     pub(super) unsent_releases: Vec<PartitionId>,
-    /// The members that wait for an invitation, and those that have yet to vote before it is given.
+    /// The members that wait for an invitation.
     pub(super) invitees: BTreeSet<NodeRef>,
+    /// The members that have not voted since the first of `invitees` asked. The invitation waits for their
+    /// votes, which show that they still have this log.
     pub(super) awaited_voters: Vec<NodeId>,
-    /// Until when a member's refusal to share logs counts.
+    /// A member has refused to share logs, so no partition is invited before this time.
     pub(super) refused_until: Time,
     /// Whether an entry of this leader was invalid, so that it has to resign.
     pub(super) is_broken: bool,

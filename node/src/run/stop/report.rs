@@ -87,7 +87,9 @@ pub(super) enum Loss {
 }
 
 impl Loss {
-    /// `status` is the node's at its signal.
+    /// What would be lost, if anything. `status` is the node's at its signal, and `last_writes` says whether
+    /// the backups have the ring's last writes. Another ring matters only if this one has keys, and is open
+    /// or has yielded.
     pub(super) fn of(status: Option<&NodeStatus>, last_writes: Option<LastWrites>) -> Option<Loss> {
         match last_writes {
             Some(LastWrites::Unsaved) => return Some(Loss::Unsaved),
@@ -127,6 +129,7 @@ impl Loss {
 /// data, except for a `loss`, which this logs.
 pub(super) fn memory_only_exit(left: &StopOutcome, loss: Option<Loss>) -> Exit {
     match (left, loss) {
+        // The ring's data ends with this node.
         (Ok(Ok(Reply::Stopped(left))), Some(loss)) if left.members_staying == 0 && left.replicas > 0 => {
             loss.log();
             Exit::Findings
@@ -134,7 +137,9 @@ pub(super) fn memory_only_exit(left: &StopOutcome, loss: Option<Loss>) -> Exit {
         (Ok(Ok(Reply::Stopped(left))), _) if left.without_quorum == 0 || left.members_staying == 0 => {
             Exit::Done
         }
+        // Members stay, but some partitions are left without a quorum.
         (Ok(Ok(Reply::Stopped(_))), _) => Exit::Findings,
+        // The core has not confirmed the stop in time.
         (Ok(_) | Err(_), _) => Exit::Internal,
     }
 }

@@ -1,4 +1,7 @@
-//! Finds the session that a caller names, and checks that the caller may use it.
+//! Creates, renews, lists and ends Consul's sessions, and checks that a caller may use the one that it names.
+//!
+//! A session is a lease with a record. Its *lock delay* is the time after its end in which nobody can acquire
+//! its locks, and is kept by a second lease.
 
 use super::Keyspace;
 use super::reader::Reader;
@@ -22,7 +25,8 @@ impl Keyspace<'_> {
         ttl: Option<Duration>,
     ) -> Result<String, Error> {
         let id = layout::session_id(&record.node, random_bits()?);
-        // Without a quorum this read fails with a definite error. The outcome of a grant could be unknown.
+        // This read only tests for a quorum. Without one it fails with a definite error, whereas the outcome
+        // of granting the session's lease could be unknown.
         self.collections().revision(&self.name).await.map_err(|e| self.error(e))?;
         let owner = self.api.info().access.has_users().then(|| self.caller.name().to_owned());
         sessions::create(self, &id, SessionRecord { owner, ..record }, ttl).await?;
@@ -59,13 +63,16 @@ impl Keyspace<'_> {
     }
 
     /// Like [`Keyspace::destroy_session`], without authorization.
-    /// If the lock delay could not move to a new lease, a task revokes the old one after the delay.
+    ///
+    /// The lock delay normally starts on a new lease. If that cannot be granted, `destroy` returns the delay,
+    /// and a task revokes the session's own delay lease after it.
     pub(crate) async fn end_session(&self, session: &Session) -> Result<(), Error> {
         if let Some(delay) = sessions::destroy(self, session).await? {
             let (collections, name) = (self.collections().clone(), self.name.clone());
             let revoke = CollectionEdit::Revoke { lease: LeaseId(session.record.delay_lease) };
             task::spawn(async move {
                 tokio::time::sleep(delay).await;
+                // If this fails too, each delay starts with the next attempt to lock its key.
                 let _ = collections.edit(&name, revoke).await;
             });
         }

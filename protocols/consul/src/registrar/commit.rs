@@ -1,4 +1,5 @@
-//! Makes a client's change: read the registry, plan, commit, and again after a conflict.
+//! Applies a client's change to the registry: reads the registry, plans the writes and commits them, and
+//! starts again after a conflict.
 //!
 //! Invariant: only a commit that was certainly not applied is repeated.
 
@@ -22,8 +23,8 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pauses after conflicts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 
-/// Applies a change on the Consul node `node`, and returns the registry before it. `api` has the permissions
-/// of the server.
+/// Applies a change on the Consul node `node`, and returns the registry as it was before. `api` has the
+/// permissions of the server, so the planner checks those of `caller`.
 pub(crate) async fn apply(
     api: &Api,
     caller: &Caller,
@@ -35,9 +36,11 @@ pub(crate) async fn apply(
         let registry = api.catalog().sync_registry().await?;
         let mut plan = Plan::new(&registry);
         Planner { plan: &mut plan, caller, node }.add(change)?;
+        // Only a change that adds or enlarges a record needs space. `bytes` is the largest such record.
         if let Some(bytes) = plan.grown_sizes().max() {
             check_space(api, caller, &registry, node, change, bytes).await?;
         }
+        // `commit` returns false after a conflict.
         if plan.commit(api.collections()).await.map_err(|e| collection_error(&collection(), e))? {
             return Ok(registry);
         }
@@ -50,8 +53,9 @@ pub(crate) async fn apply(
     }
 }
 
-/// Refuses registrations long before they overflow the nodes' catalogs. A change of state is never refused.
-/// An update of an existing instance or host gets a quarter more space than a new one.
+/// Refuses registrations long before they overflow the nodes' catalogs. Only a registration and an agent's
+/// heartbeat (`KeepHostAlive`) are checked, so a change of a check's state is never refused. An update of an
+/// existing instance or host may exceed the limit for new ones by a quarter.
 async fn check_space(
     api: &Api,
     caller: &Caller,
@@ -75,7 +79,8 @@ async fn check_space(
     let bytes_max = (REGISTRY_BYTES_MAX / 2).min(api.info().settings.core.memory_bytes_max / 8);
     let free_bytes =
         (bytes_max + if is_update { bytes_max / 4 } else { 0 }).saturating_sub(registry.memory_bytes());
-    // Maintenance mode is a change of health, but it adds a record, so memory still bounds it.
+    // Maintenance mode is a change of health, so it skips the admission of registrations. But it adds a
+    // record, so it does that only while memory is left.
     if is_maintenance && free_bytes > 0 {
         return Ok(());
     }

@@ -57,7 +57,7 @@ pub(super) enum ReplyHandler {
 pub(super) struct ReplyWaiter {
     /// `None` once its deadline has passed.
     pub(super) handler: Option<ReplyHandler>,
-    /// Its place among its tenant's operations in flight; `None` while it waits for its turn.
+    /// Counts the request among its tenant's operations in flight. `None` while it waits in `fair_queue`.
     pub(super) place: Option<InFlight>,
     /// When it was submitted, moved back by `Submission::waited`.
     pub(super) began: Time,
@@ -66,11 +66,13 @@ pub(super) struct ReplyWaiter {
     pub(super) operation: Option<OperationKind>,
     pub(super) deadline: Option<Time>,
     pub(super) span: Option<Box<OpenSpan>>,
+    /// Set for a sampled edit that compares one key, so that a failed comparison can be attributed to that
+    /// key (`key_sampling`).
     pub(super) compared: Option<Box<ComparedKey>>,
 }
 
-/// Whether a request waits for its tenant's turn. The renewal of a lease does not, because the lease would
-/// expire meanwhile.
+/// Whether a request may have to wait in `fair_queue`. Only those that the metrics count as clients'
+/// operations do. The renewal of a lease is exempt, because the lease would expire meanwhile.
 pub(super) fn takes_turns(request: &Request, kind: Option<OperationKind>) -> bool {
     kind.is_some_and(|kind| kind != OperationKind::Probe)
         && !matches!(request, Request::Query { query: Query::Renew(_), .. })
@@ -80,8 +82,8 @@ pub(super) fn takes_turns(request: &Request, kind: Option<OperationKind>) -> boo
 /// keys it has.
 const WEIGHT_MAX: usize = 2048;
 
-/// The number of operations that a request counts for in its tenant's window. A key that is read and written
-/// counts once.
+/// How much a request adds to its tenant's operations in flight, which `fair_queue` limits. A transaction
+/// counts for about one operation per key, even if that key is both read and written.
 #[inline]
 pub(super) fn weight(request: &Request) -> usize {
     let Request::Transact(transaction) = request else { return 1 };
@@ -124,13 +126,16 @@ fn writes_only_if_comparisons_hold(txn: &Txn) -> bool {
     !txn.compares.is_empty() && !txn.is_read_only() && !txn.writes_on_failure()
 }
 
-/// The operation kind under which metrics count a request, if any.
+/// The operation kind under which metrics count a request, if any. The kind `Probe` is left out of the
+/// figures about clients. Besides the reads of the readiness probe, it covers those of the ring's own
+/// collection and of a collection's summary.
 pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
     match request {
         Request::Get { key } if key.as_bytes().starts_with(PROBE_KEY) => Some(OperationKind::Probe),
         Request::Get { .. } => Some(OperationKind::Get),
         Request::Change { .. } => Some(OperationKind::Change),
         Request::Point(_) => Some(OperationKind::Point),
+        // This commit only ends the reservations that a request for a point has made.
         Request::Transact(transaction) if transaction.only_releases() => Some(OperationKind::Point),
         Request::Transact(_) => Some(OperationKind::Transaction),
         Request::Edit { edit, .. } if edit.txn().is_some_and(writes_only_if_comparisons_hold) => {

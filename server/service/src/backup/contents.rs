@@ -1,4 +1,7 @@
 //! Says what is in a ring that refuses a restore, so that the operator can tell which client has written it.
+//!
+//! Each `some_` function names a few things of one kind. It returns `None` if there are none, and also if the
+//! read fails, because the refusal is of use without them.
 
 use crate::Api;
 use auth::Caller;
@@ -49,7 +52,8 @@ impl Api {
         Diagnostic { cause, fix, ..refusal }
     }
 
-    /// Whether the ring has a key or a lease. The members' counts may not show a recent write yet.
+    /// Whether a read finds a key or a lease in the ring. Unlike the counts that the members gossip, it sees
+    /// a recent write. A failed read finds nothing.
     pub(super) async fn has_contents(&self) -> bool {
         self.some_plain_keys().await.is_some() || self.some_collections().await.is_some()
     }

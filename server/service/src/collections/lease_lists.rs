@@ -66,6 +66,7 @@ impl Collections {
     ) -> Result<Vec<LeaseSummary>, CollectionError> {
         let query = Query::LeaseSummaries(leases.iter().copied().map(LeaseId).collect());
         let queried = self.query_once(collection, query).await;
+        // The replica refuses the query if it names too many leases, or during a deferred deletion.
         if let Err(CollectionError::Store(StoreError::TooLarge)) = queried {
             return Box::pin(self.summarize_singly(collection, leases)).await;
         }
@@ -93,12 +94,14 @@ impl Collections {
         Ok(summaries)
     }
 
+    /// Summarizes a lease from the first page of its keys: their number, and the first of them. `None` if the
+    /// lease does not exist.
     async fn summarize_lease(
         &self,
         collection: &Key,
         id: LeaseId,
     ) -> Result<Option<LeaseSummary>, CollectionError> {
-        // The count includes every key, so the handle demands the permission for the whole collection.
+        // The count includes every key, so this query needs the permission for the whole collection.
         let page = self.query_once(collection, Query::LeaseKeysAfter(id, None)).await?;
         let QueryData::LeaseKeyPage { total, view } = page.data else { return Ok(None) };
         let keys = Vec::from_iter(view.keys.first().cloned());
@@ -121,6 +124,7 @@ impl Collections {
             grant.resize(bytes).map_err(HandleError::over_budget)?;
             let page = self.query_once(collection, query).await?;
             bytes += page.wire_bytes();
+            // An empty page means that the replica cannot reconstruct the first page's instant.
             if !append(&mut list.data, page.data) {
                 break;
             }

@@ -1,5 +1,5 @@
-//! The rules of the history. They are records in the ring's own collection, and each node passes them on to
-//! its core.
+//! Adds, removes and lists the rules that say which histories are kept. They are records in the ring's own
+//! collection. Each node passes them on to its core, and each partition's leader then logs them.
 //!
 //! A record's key is `history/keys/` or `history/collections/`, and the prefix. Its value starts with the
 //! retention in milliseconds and the limit in bytes, each as eight bytes in big-endian order. Data
@@ -67,7 +67,7 @@ fn record_write(rule: &Rule) -> RecordWrite {
     RecordWrite { key: record_key(rule.scope, &rule.prefix), bytes: Some(bytes) }
 }
 
-/// The rule of a record, without its revisions.
+/// The rule of a record. `created` and `changed`, which are revisions of the record, are left at 0.
 fn parse_record(key: &[u8], value: &[u8]) -> Option<Rule> {
     let name = key.strip_prefix(HISTORY_PREFIX)?;
     let strip = |scope| Some((scope, Key::new(name.strip_prefix(scope_name(scope))?)));
@@ -273,12 +273,14 @@ impl Api {
         // An attempt fails only because another change has succeeded.
         loop {
             let records = self.ring_collection().sync().await?;
+            // A standby or a demoted ring refuses the change.
             records.check_not_following()?;
             let rules = rules_in(&records);
             let mut writes = plan(&rules)?;
             if writes.is_empty() {
                 return Ok(rules);
             }
+            // The guard record is deleted together with the last rule.
             let is_last = rules.all.len() == 1 && writes.iter().all(|write| write.bytes.is_none());
             writes.push(RecordWrite { key: guard[0].clone(), bytes: (!is_last).then(Vec::new) });
             if RingCollection::write_if_unchanged(self.collections(), &records, &guard, writes)
@@ -297,6 +299,7 @@ impl Api {
         let mut pending = self.all_partitions().await?;
         loop {
             let summaries = self.history_summaries(&pending, deadline).await;
+            // A partition with an older revision is current too if its rules are the same.
             let has_rules = |(revision, usages): &(u64, Vec<RuleUsage>)| {
                 *revision >= rules.revision || usages.iter().map(|usage| &usage.rule).eq(&rules.all)
             };
@@ -387,7 +390,8 @@ impl Api {
     /// Keeps the core's rules current, until the node stops.
     pub async fn follow_history_rules(self, shutdown: CancellationToken) {
         let (mut changes, mut had_rules) = (self.ring_collection().subscribe(HISTORY_PREFIX), false);
-        // The copy may be that of a ring which this node has left, so a repetition reads the rules again.
+        // This node's copy of the records may be that of a ring which it has left, so a periodic resend reads
+        // the rules afresh. A node that has never had a rule has nothing to resend.
         let reread = || async {
             sleep(RESEND_INTERVAL).await;
             self.history_rules().await.ok()

@@ -1,5 +1,9 @@
 //! Says after which errors a watch only pauses, and builds the errors of a watch of every change that cannot
 //! start or continue.
+//!
+//! A watch *of every change* reads the history that a rule keeps. Its client builds a *copy* from the events.
+//! Several consumers can divide such a watch, each taking a *share* of the partitions. `is_whole` says that
+//! the watch delivers whole transactions.
 
 use super::history_rules::no_history;
 use errors::Diagnostic;
@@ -30,6 +34,7 @@ fn restart_command(scope: Scope, prefix: &str, is_whole: bool) -> String {
     format!("kvnode watch {flag} {} --initial", shell_word(prefix))
 }
 
+/// The error for a position from which the watch cannot continue, with the command that starts it again.
 pub(super) fn lost(loss: PositionLoss, scope: Scope, prefix: &str, is_whole: bool) -> ApiError {
     let (cause, prevention) = match loss {
         PositionLoss::NoRule => return no_history(scope, &Key::new(prefix.as_bytes())).into(),

@@ -12,7 +12,8 @@ use store::{Change, ChangeOutcome, ChangeRefusal, Condition, Key, LeaseId, Recor
 /// What an operation requires of its key.
 #[derive(Clone, Debug)]
 pub(super) enum Requirement {
-    /// The revision that has last modified the key, or 0 if it must be missing. It comes from the condition.
+    /// The revision that has last modified the key, or 0 if it must be missing. The condition that it comes
+    /// from selects the refusal.
     Revision(u64, Condition),
     Exists,
     Value(Value),
@@ -92,6 +93,7 @@ fn split(change: Change, expiry: ItemExpiry) -> (Condition, Option<Requirement>,
         Change::Patch { patch, condition } => {
             (condition, None, Action::Update(Change::Patch { patch, condition: Condition::Always }))
         }
+        // No TTL is lost here: the API turns no addition with a TTL into a step.
         Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } | Change::Increment { by, .. } => {
             (Condition::Always, None, Action::Update(Change::AddOnNumber { by }))
         }
@@ -146,12 +148,14 @@ impl ItemStep {
         let version = record.version;
         let (value, expiry, result) = match &self.action {
             Action::Get => return Ok(Reply::Value { value: record.value, version }),
+            // Deleting a missing key is reported, but does not fail the transaction.
             Action::Delete if record.value.is_none() => {
                 return Ok(Reply::Refused { refusal: ChangeRefusal::NotFound, version, value: None });
             }
             Action::Delete => (None, ItemExpiry::Keep, None),
             Action::Put(value, expiry) => (value.clone().or(record.value), *expiry, None),
             Action::Update(change) => {
+                // The safe form of an addition refuses a sum that is not finite.
                 let value = match change.clone().into_safe_update().apply(&record, value_bytes_max) {
                     ChangeOutcome::Write(value) => value,
                     ChangeOutcome::Unchanged => record.value.clone(),
@@ -166,6 +170,7 @@ impl ItemStep {
                 (value, ItemExpiry::Keep, sum)
             }
         };
+        // `Keep` refers to the transaction's earlier write of the key, if there is one.
         let expiry = match (expiry, &entry.write) {
             (ItemExpiry::Keep, Some(ItemWrite::Put(_, earlier))) => *earlier,
             // The deletion has taken the key's lease away.

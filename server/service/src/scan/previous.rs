@@ -1,4 +1,7 @@
-//! Reads one partition in reverse or as a stale read, until the ring has `Capability::Scan`.
+//! Serves reverse and stale scans of one partition or collection until the ring has `Capability::Scan`.
+//!
+//! Until then, replicas may be of release 0.9, which has only plain listings for such reads. They apply no
+//! filter, and return no values of plain keys. The keys for which that matters are left unresolved.
 //!
 //! The replicas of release 0.9 can then only list, so a key whose value is needed is left unresolved.
 
@@ -21,8 +24,8 @@ use store::collection::{Projection, RangeOrder, RangeQuery};
 /// The most keys that one read of a collection asks for.
 const ITEMS_MAX: u64 = 10_000;
 
-/// A key below this one, with no UTF-8 key between the two, so that listing after it includes this one.
-/// `None` for the empty key.
+/// A key below this one, with no UTF-8 key between the two, so that listing after it includes this one. For
+/// `ab` that is `aa\xff`. `None` for the empty key.
 fn just_before(key: &Key) -> Option<Key> {
     let (last, start) = key.as_bytes().split_last()?;
     Some(
@@ -32,7 +35,8 @@ fn just_before(key: &Key) -> Option<Key> {
 }
 
 impl Api {
-    /// Reads a scan whose span the caller may read.
+    /// Reads a scan whose span the caller may read. The inner error is a failure of the read in the core, or
+    /// says that release 0.9 cannot serve this scan.
     pub(super) async fn read_as_previous_release(
         &self,
         scan: &Scan,
@@ -54,8 +58,8 @@ impl Api {
         partition: PartitionId,
         scan: &Scan,
     ) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
-        // The query has no lower and upper bound at once, so the node reads on its own behalf, and drops the
-        // excess.
+        // The query can bound only the start of the listing, so it may return keys that the caller must not
+        // see. The node therefore reads on its own behalf, and drops the keys outside the span.
         let (prefix, budget) = (Key::new(b""), scan.budget);
         let query = match scan.is_reversed {
             true => KeyQuery::ReversePage { partition, prefix, after: scan.span.end(), budget },
@@ -70,7 +74,8 @@ impl Api {
         Ok(read.map(|Stale { value: listed, age }| {
             let last = listed.keys.last().filter(|last| listed.has_more && scan.span.contains(&last.key));
             let next = last.map(|last| scan.bound_after(&last.key));
-            // A stale read does not wait for the transaction that creates a key.
+            // A key with the version 0 is only locked by a transaction that may create it. A current read
+            // leaves every locked key unresolved, to learn the outcome. A stale read does not wait for that.
             let exists =
                 |info: &KeyInfo| scan.span.contains(&info.key) && (info.version > 0 || staleness.is_none());
             let found = listed.keys.into_iter().filter(exists).map(|info| Found {
@@ -89,6 +94,7 @@ impl Api {
         revision: u64,
         scan: &Scan,
     ) -> Result<Stale<ScanPage>, ApiError> {
+        // `counts_subtrees` means a count that needs no visit of the keys, so the replica can take it.
         let mut range = RangeQuery { revision, ..RangeQuery::of(scan.span.clone()) };
         if scan.counts_subtrees() {
             range.projection = Projection::Count;

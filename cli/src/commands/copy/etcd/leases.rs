@@ -1,4 +1,8 @@
-//! Mirrors the source's leases at the destination, with the same id and granted TTL.
+//! Mirrors the leases of the source of a copy at its destination, with the same id and granted TTL. Both
+//! speak etcd's API.
+//!
+//! The holders of the leases renew them only at the source. So this command renews the mirrored ones until
+//! the *cut-over*, when the holders move to the destination (`hand_over`).
 //!
 //! Invariants:
 //! 1. A mirrored lease does not expire while the copy runs. Its keys are deleted by the source's events, like
@@ -59,6 +63,7 @@ impl Leases {
 
     /// Takes over the leases that an earlier run has left, so that none expires in the middle of this one.
     pub(super) async fn adopt(&self) -> Result<(), Diagnostic> {
+        // A leftover with another TTL than the source's lease is revoked, so that it can be granted again.
         let adopt = |id| async move {
             let Some(ttl_s) = granted_ttl(&self.destination, id).await? else { return Ok(()) };
             if self.has_other_ttl(id, ttl_s).await? {
@@ -84,7 +89,7 @@ impl Leases {
             )
         };
         for_each(new, |id| self.ensure(id)).await?;
-        // The list comes from one member, which may be behind.
+        // The list comes from one member, which may be behind, so each lease that it lacks is looked up.
         let confirm = |id| async move {
             if granted_ttl(&self.source, id).await?.is_none() {
                 let revision = self.source.revision().await?;
@@ -101,7 +106,7 @@ impl Leases {
 
     async fn revoke(&self, id: i64) -> Result<(), Diagnostic> {
         let revoke = |c, r| async move { LeaseClient::new(c).lease_revoke(r).await };
-        // If it is refused, it has ended already.
+        // The inner error of `try_call` is a refusal, which means that the lease has ended already.
         self.destination.try_call(LeaseRevokeRequest { id }, revoke).await.map(drop)
     }
 
@@ -211,6 +216,7 @@ async fn renew(mut destination: Connection, ids: Vec<i64>) -> Result<Vec<i64>, D
     destination.call(ids, renew).await
 }
 
+/// Renews each mirrored lease several times per TTL, until the task is aborted.
 async fn keep_alive(destination: Connection, table: Table) {
     let mut running = JoinSet::new();
     loop {
@@ -223,7 +229,8 @@ async fn keep_alive(destination: Connection, table: Table) {
             }
         }
         for ids in chunks(&due) {
-            // A lease that expires despite this is noticed by the next batch, or by the cut-over.
+            // The results are ignored. A lease that expires anyway is noticed by the next write of its keys,
+            // or by `hand_over`.
             while running.len() >= CALLS_IN_FLIGHT_MAX {
                 running.join_next().await;
             }

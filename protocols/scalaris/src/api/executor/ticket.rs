@@ -1,5 +1,8 @@
-//! Identifies the commit of a client's log, which Java clients and proxies send again when a connection
-//! breaks.
+//! Identifies the commit of a client's transaction log, which Java clients and proxies send again when a
+//! connection breaks.
+//!
+//! Scalaris' API has no commit id, so one is derived from the request. The log's *stamp*, which its first
+//! read has added, supplies a random number and the point.
 //!
 //! Invariant: a ticket depends only on the request, so all sendings get the same one at any node.
 //!
@@ -22,7 +25,8 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// `None` if the log has no stamp, or if no sending of this request can write.
+    /// `None` if the log has no stamp, or if no sending of this request can write: it does not commit, has no
+    /// writes, or an earlier operation in the log has failed.
     pub(super) fn of(log: &Log, requests: &[Request]) -> Option<Ticket> {
         let may_write = log.entries.values().any(|entry| entry.write.is_some())
             || requests.iter().any(|request| request.edit().is_some());

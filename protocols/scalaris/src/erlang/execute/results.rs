@@ -1,4 +1,5 @@
-//! The terms for the results of operations on keys.
+//! Writes the results of operations on keys as the Erlang terms that Scalaris returns, such as `{ok, Value}`
+//! or `{fail, not_found}`. `Writer::tagged` begins such a pair.
 
 use crate::api::operation::Outcome;
 use crate::erlang::call::{Encoding, Shape};
@@ -26,8 +27,9 @@ pub(super) fn reserve_outcome(account: &Account, outcome: Outcome) -> Result<Out
 }
 
 impl ResultFormat {
-    /// Returns what appends the result of a call that is one auto-commit operation. Only a list of results
-    /// can hold an error, so with `Shape::One` an error fails the whole call.
+    /// Returns a function that appends the result of a call with one operation, which commits by itself.
+    /// `shape` says whether the caller expects that result alone or in a list. Only a list can hold an error,
+    /// so with `Shape::One` an error fails the whole call.
     pub(crate) fn single(
         self,
         account: &Account,
@@ -76,6 +78,7 @@ impl ResultFormat {
         if crate::erlang::value::is_atom_or_number(value) { write(out) } else { self.pack(out, write) }
     }
 
+    /// Appends the term of `write`. For the module `api_txc`, it is packed into a binary.
     fn pack(self, out: &mut Writer, write: impl FnOnce(&mut Writer)) {
         match self.encoding {
             Encoding::Plain => write(out),

@@ -1,4 +1,8 @@
-//! Stored values to terms.
+//! Encodes stored values as Erlang's values, which it calls terms, in its external format.
+//!
+//! An object becomes `{struct, Members}`, as Scalaris' clients expect. Inside one (`Context::Json`), a bare
+//! list would be taken for a string, so a list becomes `{array, Elements}`. A *wrapper* is an object whose
+//! only member holds an encoded term, such as a tuple, that has no equivalent value. It becomes that term.
 
 use super::{Context, WRAPPER_MEMBER};
 use crate::erlang::term::{Term, Writer};
@@ -29,6 +33,8 @@ pub fn encoded_bytes_max(value: &Value) -> usize {
 }
 
 fn bytes_max(view: View<'_>) -> usize {
+    // A string is a list of integers at worst. One below 256 takes 2 bytes, and any other 5. The constants
+    // below allow for the tag and the length, or for the longest atom.
     let text_bytes = |text: &str| {
         OVERHEAD_BYTES + text.chars().map(|c| if u8::try_from(c).is_ok() { 2 } else { 5 }).sum::<usize>()
     };
@@ -79,7 +85,8 @@ fn wrapped(mut members: ObjectMembers<'_>) -> Option<Term<'_>> {
     Term::parse_external(external)
 }
 
-/// Whether the term for `value` is one that `api_txc` sends as itself.
+/// Whether the term for `value` is an atom or a number. Scalaris' module `api_txc` sends those as they are,
+/// and packs all others into a binary.
 pub(crate) fn is_atom_or_number(value: &Value) -> bool {
     match value.type_name() {
         "null" | "bool" | "integer" | "double" => true,

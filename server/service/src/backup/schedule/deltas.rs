@@ -5,6 +5,10 @@
 //! This turn is separate from that of the full backups, so deltas go on while a base is written, at this node
 //! or at another.
 //!
+//! The `ChainRecord` in the ring's own collection has the chain's last link, and is also the holder's claim
+//! on the turn (`claim`). A stopping node can write a *request* for an immediate delta (`stop`). In the
+//! background, `proof` checks that the chain can still be restored.
+//!
 //! Invariants:
 //! 1. A delta is recorded in the ring before another follows it. One that was not recorded stays in the
 //!    destination as a dead end.
@@ -67,12 +71,17 @@ impl From<ApiError> for Unsaved {
 }
 
 impl Schedule<'_> {
+    /// Runs for the life of the node. It claims the turn whenever that is free, and saves deltas while it has
+    /// it.
     pub(super) async fn save_continuously(&self) {
         let (mut worker, view) = (Worker::new(STUCK_AFTER), &self.api.administration.backups);
         let (location, mut vacancy) = (&self.settings.location, Vacancy::default());
         loop {
             let (status, ring, records) = self.next_poll().await;
             let (node, record) = (status.node.addr.to_string(), ChainRecord::read(&records));
+            // The turn is free if the ring takes backups and has a chain to continue, and its record has not
+            // been written for so long that no holder is at work. `has_problem` means that this node's check
+            // of the destination fails, which makes it let the others go first.
             let is_free = !view.stopping.is_cancelled()
                 && is_saving(&status, &records)
                 && record.link_to_continue(&ScheduleRecord::read(&records), location).is_some()
@@ -101,6 +110,7 @@ struct Holder<'a> {
 }
 
 impl Holder<'_> {
+    /// Saves and records one delta per interval, until this node gives up the turn or loses it.
     async fn hold(mut self, mut record: ChainRecord) {
         let Schedule { api, settings } = *self.schedule;
         let stopping = &api.administration.backups.stopping;
@@ -108,12 +118,14 @@ impl Holder<'_> {
             info!(term = record.term, "this node saves the ring's changes");
         }
         loop {
-            // A stopping node's request is read before the cut, so the delta has every write from before it.
+            // A stopping node's request is read before the cut, so the delta has every write from before that
+            // request.
             let (began, request, claim) = (Instant::now(), stop::last_request(api), record.clone());
             let result = tokio::select! {
                 biased;
                 () = stopping.cancelled() => Err(Unsaved::Stopping),
                 result = self.save(&mut record) => result,
+                // `renew` keeps the claim alive during a long save, and returns only if the turn is lost.
                 () = claim::renew(api, &claim) => return info!("another node has taken over the deltas"),
             };
             let saved_at = result.map_err(|unsaved| conclude(&mut record, unsaved)).ok();
@@ -125,6 +137,8 @@ impl Holder<'_> {
                 written.lag_ms = saved_at.map_or(record.lag_ms, |at| at.until(Moment::now()));
                 vec![written.to_write()]
             };
+            // Invariant 1: the turn ends unless the result is known to be recorded. It also ends if
+            // `conclude` has given it up.
             if !claim::record(api, &record, writes).await || !record.is_held {
                 return;
             }
@@ -171,6 +185,7 @@ impl Holder<'_> {
         let is_doubtful = api.administration.backups.has_problem();
         let open_for = settings.delta_interval()
             * if is_doubtful { INTERVALS_PER_DOUBTFUL_OPENING } else { INTERVALS_PER_OPENING };
+        // The open chain is reused if it ends at the recorded link, and is not due to be checked again.
         let chain = match self.chain.take() {
             Some(chain) if chain.tip.id == link && chain.opened_at.elapsed() < open_for => chain,
             before => {
@@ -183,6 +198,7 @@ impl Holder<'_> {
                 let open = move |supervision: &Supervision| opening.open(link, supervision);
                 let opened = self.worker.run(&settings.location, open).await?;
                 let mut chain = opened.map_err(|why| Unsaved::Broken(link, why))?;
+                // The same link is still known to equal the ring at that position.
                 if let Some(before) = before.filter(|before| before.tip.id == link) {
                     chain.unchanged_at = before.unchanged_at;
                 }
@@ -192,6 +208,7 @@ impl Holder<'_> {
         let began = Moment::now();
         let chain = match self.extend(chain, appending).await {
             Ok(chain) => self.chain.insert(chain),
+            // The ring can no longer tell what has changed since this link.
             Err(Unsaved::Failed(why)) if why.details.contains_key(CHAIN_ENDED) => {
                 return Err(Unsaved::Broken(link, Discontinued::Ended(why)));
             }
@@ -204,8 +221,9 @@ impl Holder<'_> {
         Ok(began)
     }
 
-    /// Adds a delta if anything has changed. After an error of the ring, the chain stays open for the next
-    /// attempt.
+    /// Adds a delta if anything has changed, and returns the chain. After an error of the ring, the chain
+    /// stays open in `self.chain` for the next attempt. After one of the destination, it has to be opened
+    /// again.
     #[expect(clippy::result_large_err, reason = "it returns once for each delta")]
     async fn extend(&mut self, mut chain: OpenChain, task: ChainTask) -> Result<OpenChain, Unsaved> {
         let Schedule { api, settings } = *self.schedule;

@@ -1,6 +1,6 @@
-//! The ring's present [tenure](destination::line), which it keeps in its own collection and marks in its
-//! destination. A tenure is a period in which one ring serves the data. A promotion, a restore and the
-//! undoing of a demotion each begin one.
+//! The ring's present [tenure](destination::line). A promotion, a restore and the undoing of a demotion each
+//! begin one. The ring records it in its own collection. It also writes *marks* into its destination: empty
+//! files whose names tell other rings when a tenure began or ended.
 
 use super::next_sequence;
 use super::worker::Worker;
@@ -15,7 +15,7 @@ use ring::RingId;
 use store::Key;
 use telemetry::moment::Moment;
 
-/// Its value is the name of the tenure's mark.
+/// The key of the record. Its value is the name of the file that marks the tenure's beginning.
 pub(in crate::backup) const KEY: &[u8] = b"backup/tenure";
 
 /// The present tenure. A ring that has recorded none, and was not promoted by release 0.9, is in its first.
@@ -32,6 +32,8 @@ pub(in crate::backup) fn begin(
     before: Tenure,
     data_ms: u64,
 ) -> RecordWrite {
+    // Whatever the clock says, the new tenure begins after the time of its data and after this ring's present
+    // tenure has begun.
     let earlier_ms = data_ms.max(of(ring, records).since_ms);
     let since_ms = Moment::now().unix_ms().max(earlier_ms.saturating_add(1));
     let tenure = before.next(ring, since_ms, next_sequence(records));
@@ -39,7 +41,8 @@ pub(in crate::backup) fn begin(
 }
 
 impl Api {
-    /// Notes whose data a restore loads. `source` has that ring and the Unix time of its backup.
+    /// Records the tenure that a restore begins. `source` has the ring that has saved the backup, and the
+    /// backup's Unix time. It is `None` if the file names no ring.
     pub(in crate::backup) async fn begin_restored_tenure(
         &self,
         ring: RingId,
@@ -56,7 +59,8 @@ impl Api {
     }
 
     /// Marks the beginning of a tenure in this node's destination, if it has one. With `end`, it also marks
-    /// the tenure's end. That has the name of its last file, and the successor if one has caused the end.
+    /// the tenure's end. `end` has the name of the tenure's last backup, and the successor if one has caused
+    /// the end.
     pub(in crate::backup) async fn mark_tenure(
         &self,
         worker: &mut Worker,

@@ -1,4 +1,9 @@
 //! How far a standby lags, and why: its status, findings and metrics.
+//!
+//! One node, the *follower*, has the turn to apply the source's backups. It publishes its `Progress` in the
+//! record `Turn`, in the ring's own collection, from which every node reports. The *lag* is the age of the
+//! newest state that the standby has. The *silence* is the age of the source's last sign of life in the
+//! destination.
 
 use super::errand::Errand;
 use super::now_ms;
@@ -33,7 +38,7 @@ pub(crate) struct StandbyView {
     skipped: Mutex<Vec<String>>,
     /// Why this node cannot make sure that its ring was not replaced, while that keeps it closed.
     doubt: Mutex<Option<String>>,
-    /// The calls that it is working on.
+    /// The promotion and the demotion that this node is working on, if any.
     pub(super) promotion: Errand<String, v1::PromoteResponse>,
     pub(super) demotion: Errand<v1::DemoteRequest, v1::DemoteResponse>,
 }
@@ -47,6 +52,7 @@ impl StandbyView {
         change(&mut self.progress.lock());
     }
 
+    /// Notes why the standby cannot move on, or with `None` that it can. Only a change is logged.
     pub(super) fn set_problem(&self, error: Option<&Diagnostic>) {
         let problem = error.map(sentence).unwrap_or_default();
         if core::mem::replace(&mut self.progress.lock().problem, problem.clone()) == problem {
@@ -73,7 +79,8 @@ impl StandbyView {
     }
 }
 
-/// Why a standby that has no error lags.
+/// Why a standby that has no error lags. If the silence is nearly as long as the lag, the standby has all
+/// that there is, and the source is the cause.
 fn lag_cause(standby: &v1::Standby, lag_ms: u64) -> String {
     if !standby.reading.is_empty() {
         format!("it is reading the full backup {}", standby.reading)
@@ -116,10 +123,13 @@ impl Api {
     /// The state of the standby, if the ring is one.
     pub(crate) fn standby_status(&self, status: &NodeStatus) -> Option<v1::Standby> {
         let (own, is_closed) = (self.info.settings.standby.as_ref(), status.availability.awaits_restore);
+        // `last_known` also starts loading this node's copy of the records, which `copy` does not.
         let records = match is_closed {
             true => self.ring_collection.last_known().map(|(records, _)| records),
             false => self.ring_collection.copy(),
         };
+        // A promoted ring is no standby any more. A closed ring with `--standby-of` is one even before its
+        // first record.
         let record = match records.as_deref().and_then(StandbyRecord::stored) {
             Some(record) if record.promotion != Promotion::Done => record,
             None if is_closed && own.is_some() => StandbyRecord::default(),
@@ -140,6 +150,7 @@ impl Api {
             source_ring: record.source.map(|id| RingId(id).to_string()).unwrap_or_default(),
             point: record.point.map(|point| point.file).unwrap_or_default(),
             point_time_ms,
+            // While the source writes nothing, `current_ms` advances although the point does not.
             lag_ms: point_time_ms.map(|time_ms| now_ms.saturating_sub(time_ms.max(current_ms))),
             silence_ms: (alive_ms > 0).then(|| now_ms.saturating_sub(alive_ms)),
             follower: if turn.is_held { turn.node } else { String::new() },
@@ -150,9 +161,12 @@ impl Api {
         })
     }
 
-    /// Whether this node was meant for a standby, but has joined an ordinary ring. An ordinary ring may have
-    /// `--standby-of` on purpose, to learn when another site has replaced it. It then also has a
-    /// `--backup-to`, and `--standby-of` names that same destination or one to which it does not save.
+    /// Whether this node was meant for a standby, but has joined an ordinary ring: it has `--standby-of`,
+    /// while its ring is open and has no record of a standby.
+    ///
+    /// That can be intended, so that the ring learns when another site has replaced it. The node then also
+    /// has a `--backup-to`. Its `--standby-of` names that same destination, or one to which the ring does not
+    /// save.
     pub(super) fn has_joined_by_mistake(&self, status: &NodeStatus, records: &RingRecords) -> bool {
         let settings = &self.info.settings;
         let Some(standby) = &settings.standby else { return false };
@@ -162,7 +176,8 @@ impl Api {
         !status.availability.awaits_restore && StandbyRecord::stored(records).is_none() && !has_other_site
     }
 
-    /// The finding of a ring that is no standby, but may have to become one.
+    /// The finding of a ring that is no standby, but may have to become one: it may have been replaced, this
+    /// node has joined it by mistake, or its demotion is unfinished.
     pub(crate) fn not_a_standby_finding(&self, status: &NodeStatus) -> Option<Finding> {
         let view = &self.administration.standby;
         if let Some(doubt) = &*view.doubt.lock() {
