@@ -1,8 +1,8 @@
 //! Consul's routes about the agent's process, which no node can answer.
 //!
 //! The agent knows no users. So it first sends a node a request without effect that needs the same
-//! permission, with the caller's headers. During an outage, the permissions that it has seen are enough for
-//! every route but `leave`.
+//! permission, with the caller's headers. While the ring is unreachable, the agent decides by the permissions
+//! that it has seen for that caller before. Only `leave` always needs a node's answer.
 
 use crate::host::Host;
 use crate::host_routes::HostCall;
@@ -47,7 +47,8 @@ impl ProcessRoute {
         }
     }
 
-    /// The request that must succeed first. `force-leave` does nothing to a host that is alive.
+    /// The request that must succeed first. For `leave` it is `force-leave`, which does nothing to a host
+    /// that is alive. The other routes need the permission to read all services.
     fn permission_check(self, mut request: Request<Bytes>, host: &Host) -> Request<Bytes> {
         let (method, route) = match self {
             ProcessRoute::Leave => (
@@ -65,6 +66,8 @@ impl ProcessRoute {
         request
     }
 
+    /// Checks the caller's permission, and then serves the route. If a node refuses the check, its response
+    /// is passed on to the caller.
     pub(crate) async fn answer(
         self,
         request: Request<Bytes>,
@@ -88,7 +91,8 @@ impl ProcessRoute {
             ProcessRoute::Leave => {
                 tokio::spawn(Arc::clone(host).leave()).await.expect("nothing aborts it")?
             }
-            // The token file and the certificates are read again whenever they are used.
+            // Only the checks need a reload. The token file and the certificates are read whenever they are
+            // used.
             ProcessRoute::Reload => host.checks.refresh(),
             ProcessRoute::Metrics => return Ok(metrics(uri, &host.budget)),
             ProcessRoute::Monitor => return monitor(uri, revoked(Arc::clone(host), check)),
@@ -127,7 +131,8 @@ fn metrics(uri: &Uri, budget: &Budget) -> Response<Body> {
     with_type("application/json", whole(all.to_string()))
 }
 
-/// Returns when a node refuses the request that it has allowed before.
+/// Returns when a node forbids the permission check that it has allowed before. Any other failure, such as an
+/// outage, does not end the wait.
 async fn revoked(host: Arc<Host>, check: Request<Bytes>) {
     let check = check.map(|_| Bytes::new());
     loop {
@@ -139,6 +144,7 @@ async fn revoked(host: Arc<Host>, check: Request<Bytes>) {
     }
 }
 
+/// Streams the agent's log from the requested level up, until `end` completes.
 fn monitor(uri: &Uri, end: impl Future<Output = ()> + Send + 'static) -> Result<Response<Body>, Diagnostic> {
     let name = parameter(uri, "loglevel").unwrap_or_default();
     let least = Level::parse(name).ok_or_else(|| {

@@ -180,11 +180,14 @@ impl ClientOptions {
             self.token = env_value(env, "KVNODE_TOKEN").map(str::to_owned);
             self.token_file = env_value(env, "KVNODE_TOKEN_FILE").map(PathBuf::from);
         }
+        // A token that is given directly overrides the file. `token_file` stays set only if the token is its
+        // content, so that the client reads it again when it changes.
         match (&self.token, &self.token_file) {
             (None, Some(path)) => self.token = Some(read_token(path)?),
             _ => self.token_file = None,
         }
         self.token = self.token.take().map(|t| trimmed(&t).to_owned()).filter(|t| !t.is_empty());
+        // The token is parsed only to report a malformed one now.
         self.token.as_deref().map(parse_token).transpose()?;
         Ok(())
     }
@@ -193,6 +196,7 @@ impl ClientOptions {
     pub(super) fn client<E: Into<String>>(&self, endpoints: impl IntoIterator<Item = E>) -> client::Builder {
         let builder = self.client_with_secret(endpoints.into_iter().map(Into::into).collect());
         let builder = builder.deadline(self.timeout()).files(self.files.clone());
+        // The default timeout grows while data flows, but one that the user has given is strict.
         let builder = self.adapt_to_local(builder).wait_for_transfers(self.timeout.is_none());
         match (&self.token, &self.token_file) {
             (Some(token), Some(path)) => builder.token(token.clone()).token_file(path),
@@ -219,8 +223,8 @@ impl ClientOptions {
         Ok(())
     }
 
-    /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only
-    /// just been switched to TLS speaks plain text until it is restarted.
+    /// Relaxes TLS for `--local`. A node's certificate rarely names its loopback or pod address. And a node
+    /// whose settings have only just been switched to TLS speaks plain text until it is restarted.
     fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {
         let is_local = self.local.is_some();
         builder.danger_skip_host_verification(is_local).falls_back_to_plain(is_local)
@@ -231,7 +235,7 @@ impl ClientOptions {
         self.client([endpoint]).expand_names(false).route_to_leader(false).connect().await
     }
 
-    /// A client for one command.
+    /// A client for one command. It calls the given endpoints, and does not discover the other members.
     pub(super) async fn connect(&self) -> Result<client::Client, Diagnostic> {
         self.client(self.endpoints()).route_to_leader(false).connect().await.map_err(diagnose)
     }

@@ -81,6 +81,7 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
         args.iter().map(|arg| arg.to_string_lossy()).take_while(|word| word != "--").collect();
     let mut root = Cli::command();
     root.build();
+    // Find the innermost subcommand, and the first word after it.
     let (mut command, mut first) = (&root, 1);
     for (at, word) in words.iter().enumerate().skip(1) {
         if let Some(subcommand) = command.find_subcommand(word.as_ref()) {
@@ -107,6 +108,7 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
             return Some(format!("if '{value}' is the value of {flag}, write '{flag}={value}'"));
         }
     }
+    // The other hints need a positional argument. One that must follow `--` is a program to run.
     command.get_positionals().next()?;
     if command.get_positionals().any(Arg::is_last_set) {
         let (_, program) =
@@ -116,6 +118,8 @@ fn separator_hint(args: &[OsString], error: &clap::Error) -> Option<String> {
     }
     let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
     let is_unknown = |word: &str| unknown.is_some_and(|flag| word.starts_with(&flag.to_string()));
+    // The suspect is the last word whose replacement helps, or else the first that clap does not know, or
+    // that parses after `--`.
     let (at, value) = (hyphenated().filter(|(at, _)| parses_with(*at, 1, "1")).max_by_key(|(at, _)| *at))
         .or_else(|| hyphenated().find(|(at, word)| is_unknown(word) || parses_with(*at, 0, "--")))?;
     // A flag that is followed by its value is meant as a flag.

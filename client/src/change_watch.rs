@@ -81,7 +81,7 @@ pub struct ChangeWatch {
     request: v1::WatchChangesRequest,
     /// Empty until the first stream has opened.
     position: Vec<u8>,
-    /// The node has made the last response no later than this.
+    /// The latest time, by this client's clock, at which the node can have made the last response.
     made_at: Instant,
     stream: Option<Stream<v1::WatchChangesResponse>>,
 }
@@ -184,6 +184,7 @@ impl ChangeWatch {
         &self.position
     }
 
+    /// Opens a stream at the current position. Its first response gives the position at which it starts.
     async fn connect(&mut self) -> Result<(), Error> {
         if !self.position.is_empty() {
             (self.request.positions, self.request.with_values) = (vec![self.position.clone().into()], false);
@@ -222,6 +223,7 @@ impl ChangeWatch {
             let mut batch = self.accept(message, &node.address)?;
             self.add_arrived(&mut batch, bytes, &node.address);
             let waited = self.made_at.elapsed();
+            // An empty batch without lag says that the consumer has caught up, however long it has waited.
             if waited >= COUNTED_WAIT_MIN && !(batch.events.is_empty() && batch.lag.is_zero()) {
                 batch.lag += waited;
             }
@@ -242,6 +244,7 @@ impl ChangeWatch {
                 let has_room = batch.events.len() + next.events.len() <= limit && bytes <= MERGED_BYTES_MAX;
                 // A merged batch takes the flags of its last response, so merging would lose `is_consistent`.
                 let hides_mark = batch.is_consistent && !next.is_consistent();
+                // The limits only apply between two responses that both have events.
                 !hides_mark && (has_room || batch.events.is_empty() || next.events.is_empty())
             };
             let Some(message) = stream.next_if(fits) else { return };
@@ -281,6 +284,7 @@ impl ChangeWatch {
             })
         };
         let events: Vec<ChangeEvent> = message.events.into_iter().map(event).collect::<Result<_, Error>>()?;
+        // A position takes kilobytes, so a response may carry only the bytes of it that have changed.
         let mut position =
             if message.position.is_empty() { self.position.clone() } else { message.position.to_vec() };
         for patch in &message.position_patches {

@@ -108,7 +108,7 @@ impl ClientTlsOptions {
 
 /// The TLS error, if any, that closed the last connection to a server. With TLS 1.3, a client learns only
 /// after the handshake that its certificate was rejected, and the HTTP/2 layer reduces that error to a
-/// string.
+/// string. Each connection has a cell of its own, so that an earlier one cannot set the error.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastTlsError(Arc<Mutex<Arc<OnceLock<tls::Error>>>>);
 
@@ -124,12 +124,16 @@ pub(crate) struct Connector {
     pub(crate) security: ClientTlsOptions,
     pub(crate) scheme: Scheme,
     pub(crate) refusal: LastTlsError,
+    /// The round trip and the traffic of all connections to this node, by which timeouts are extended.
     pub(crate) link: Arc<Link>,
+    /// The only ring that may serve the channel's calls, if there is one.
     pub(crate) ring: PinnedRing,
+    /// Where the current connection records its local address, and a GOAWAY.
     pub(crate) socket: Arc<SocketState>,
     /// Those addresses of the host name that belong to this node. If it is empty, any address of the name
     /// will do.
     pub(crate) addresses: Vec<SocketAddr>,
+    /// The time for each *step* of connecting: the lookup, the TCP handshake and the TLS handshake.
     pub(crate) step_timeout: Duration,
     /// Replaces `step_timeout` for a client's first connection, whose `addresses` have just been looked up.
     pub(crate) first_step_timeout: Option<Duration>,
@@ -158,6 +162,7 @@ impl Connector {
     async fn open(&self, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
         let began = Instant::now();
         let socket = step("no connection", self.step_timeout(), net::connect_any(addresses)).await?;
+        // The TCP handshake takes one round trip. Timeouts grow with that, so it is capped.
         self.link.set_round_trip(began.elapsed().min(STEP_TIMEOUT));
         net::limit_retransmissions(&socket, RETRANSMIT_MAX)?;
         Ok(socket)

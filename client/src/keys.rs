@@ -1,4 +1,6 @@
-//! One interface to the plain keys and to the keys of a collection.
+//! One interface to the plain keys and to the keys of a collection. Each method passes its call on to the
+//! client or to the collection. There, an unconditional put or delete is an ordinary edit, and a conditional
+//! one is a single `Operation`.
 
 mod in_transaction;
 mod listing;
@@ -76,6 +78,7 @@ async fn lease_ttl(collection: &Collection, lease: i64) -> Ttl {
     let request = v1::LeasesRequest { collection: collection.name().to_owned(), lease, ..Default::default() };
     match collection.client.leases(request).await {
         Ok(found) => found.leases.first().map_or(Ttl::Unknown, |l| Ttl::of(Some(l.left_milliseconds))),
+        // The lease has ended since the key was read.
         Err(Error::NotFound(_)) => Ttl::Remaining(Duration::ZERO),
         Err(_) => Ttl::Unknown,
     }
@@ -205,6 +208,7 @@ impl Keys {
         match (&self.0, &operation.kind) {
             (Kind::Collection(collection), _) => collection.apply_one(operation).await,
             (Kind::Plain(client), OperationKind::KeepTtl(_)) => client.run_operation(operation).await,
+            // `keeping_ttl` leaves a read, a deletion and a write that sets a TTL as they are.
             (Kind::Plain(client), _) => {
                 client.batch(&[operation]).await?.pop().expect("each operation has a result")
             }

@@ -1,5 +1,5 @@
-//! A connection that adds the `Authorization` header to each request, and the ID of the pinned ring if there
-//! is one.
+//! A connection that adds three headers to each request: `Authorization`, the ID of the *pinned* ring if only
+//! that ring may serve the call, and one that asks for values in their stored encoding.
 
 use crate::authorization::Authorization;
 use crate::connector::socket_state::SocketState;
@@ -21,10 +21,13 @@ pub(crate) struct Transport {
     pub(crate) inner: tonic::transport::Channel,
     pub(crate) authorization: Option<Authorization>,
     pub(crate) ring: PinnedRing,
+    /// The current socket's local address, and whether it has received a GOAWAY.
     pub(crate) socket: Arc<SocketState>,
 }
 
-/// What can change in the headers that a transport adds.
+/// What can change in the headers that a transport adds: a token that is read from a file, and the pinned
+/// ring. A stream that carries many calls sends its headers only once, so it is not used after this has
+/// changed.
 pub(crate) type Identity = (Option<HeaderValue>, Option<RingId>);
 
 impl Transport {

@@ -21,7 +21,7 @@ use store::defragment::Heap;
 /// A state machine that consumes inputs and emits effects. [`DhtNode`] is the real one, and tests substitute
 /// others.
 ///
-/// No input has a default, so that a wrapper cannot drop it by omission.
+/// A method whose omission would lose an input has no default, so that a wrapper cannot forget to pass it on.
 pub trait Core {
     /// How many operations of clients may be in flight, and how long each may take.
     fn operation_limits(&self) -> (usize, Duration);
@@ -121,7 +121,8 @@ pub trait Core {
     /// Continues a pass that moves data out of half-empty pages of the heap. Returns whether it is complete.
     fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool;
 
-    /// Whether the operation with this id, which its attempts carry, still awaits its result.
+    /// Whether the gateway's operation with this id still awaits its result. The driver keeps the values of a
+    /// forwarded write only for that long.
     fn is_operation_pending(&self, _operation: u64) -> bool {
         false
     }

@@ -1,6 +1,8 @@
-//! One replica of a partition's log: the Paxos proposer, acceptor and learner state.
+//! One replica of a partition's log. It has all three roles of Paxos: it proposes entries, votes on them, and
+//! learns which are decided.
 //!
-//! Elsewhere in this crate, *learner* means a non-voting future member, as in etcd.
+//! The log is divided into *memberships*: each begins after the entry that has changed the members, and is
+//! known by that entry's index. Every message names its sender's membership.
 //!
 //! This file has the state, and passes each message to the submodule of its role. A partition's log that has
 //! joined a shared log has a `mirror` instead, and takes no part in elections or votes.
@@ -119,7 +121,8 @@ enum Role<C> {
     Follower {
         leader: Option<NodeRef>,
     },
-    /// It led the previous membership, and a majority of this one has promised its ballot.
+    /// The replica led the previous membership, and a majority of this one has promised its ballot. So its
+    /// campaign needs no new promises, as long as nothing was accepted in this membership.
     Incumbent,
     Candidate(Box<Candidate<C>>),
     Leader(Box<Leader>),
@@ -292,7 +295,7 @@ impl<C: Payload> Replica<C> {
         &self.members
     }
 
-    /// The commit index: this replica has all entries up to it and knows that they are decided.
+    /// The decided index: this replica has all entries up to it and knows that they are decided.
     pub fn chosen(&self) -> Index {
         self.chosen
     }
@@ -302,8 +305,8 @@ impl<C: Payload> Replica<C> {
         self.log.last()
     }
 
-    /// Whether this replica serves as leader, or has accepted its leader's entries up to the latest one that
-    /// was decided under that leader's ballot.
+    /// Whether this replica serves as leader, or follows a leader without a gap: the last decided `NewLeader`
+    /// entry has the promised ballot, and the latest `Accept` has continued this log.
     pub fn is_current(&self) -> bool {
         let follows = self
             .mirror
@@ -449,11 +452,13 @@ impl<C: Payload> Replica<C> {
                     out,
                 );
             }
+            // A reply counts only in the membership in which it was given (invariant 4).
             PaxosBody::Promise { .. }
             | PaxosBody::PartialPromise { .. }
             | PaxosBody::Nack { .. }
             | PaxosBody::Accepted { .. }
                 if !is_same_membership => {}
+            // Only members elect and vote (invariant 2), and a joined log does neither.
             PaxosBody::Prepare { .. } | PaxosBody::Accept { .. } | PaxosBody::TransferLeadership
                 if !self.is_member(process) || !self.members.contains(from.id) || self.mirror.is_some() => {}
             PaxosBody::Prepare { ballot, chosen } => self.on_prepare(process, from, ballot, chosen, out),
@@ -477,6 +482,7 @@ impl<C: Payload> Replica<C> {
                 self.step_down(ElectionDelay::Random, out);
                 self.campaign(process, out);
             }
+            // Only the current leader can hand over.
             PaxosBody::TransferLeadership => {}
         }
     }
@@ -487,6 +493,7 @@ impl<C: Payload> Replica<C> {
 
     /// Promises `ballot`, which must be higher than the current promise.
     fn promise(&mut self, process: &mut ProcessState, ballot: Ballot) {
+        // The previous promise's leader is superseded, which its leadership checks must notice.
         process.bump_promise_count(self.promised.node);
         self.check(ballot > self.promised, "a promised ballot only increases");
         self.promised = ballot;

@@ -1,4 +1,7 @@
-//! Opens and verifies the file that a command names.
+//! Opens and verifies the backup that a command names: a file, standard input, or a point in a destination.
+//!
+//! A file may also be a snapshot that etcdctl has saved. That names no collection, so the reader is told into
+//! which one its keys belong. The name is empty where it does not matter.
 
 use super::report;
 use super::source::BackupSource;
@@ -16,6 +19,7 @@ use std::path::Path;
 /// The collection that etcd's API serves by default.
 pub(crate) const ETCD_COLLECTION: &str = "etcd";
 
+/// Whether the path stands for standard input or output.
 pub(crate) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
@@ -83,6 +87,7 @@ pub(crate) fn verify_content(
     backup::verify(Reader::open(&mut bar.wrap_read(content), etcd_collection)?)
 }
 
+/// Reads the backup once from its start.
 fn pass<T>(
     source: &BackupSource,
     read: impl FnOnce(&mut dyn Read) -> Result<T, FileError>,

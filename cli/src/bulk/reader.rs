@@ -106,7 +106,8 @@ impl<'a> Reader<'a> {
         Reader { revision, ..self }
     }
 
-    /// The key of the next item.
+    /// The key of the next item, or `None` at the end. A page that is too large for a response is asked for
+    /// again with fewer keys.
     pub(crate) async fn peek(&mut self) -> Result<Option<&[u8]>, Diagnostic> {
         while self.page.is_empty()
             && let Some(from) = self.next.clone()
@@ -135,6 +136,8 @@ impl<'a> Reader<'a> {
         Ok(take_lowest(&mut self.page, &mut other.page, |item| &item.key[..]))
     }
 
+    /// Makes `items` the current page. The next page starts right after the last key, which is that key with
+    /// a zero byte appended. It gets as many keys as fit into `PAGE_BYTES` at this page's average size.
     fn accept(&mut self, items: Vec<Item>, is_more: bool) {
         self.next = items.last().filter(|_| is_more).map(|last| [&last.key[..], b"\0"].concat());
         let bytes: usize = items.iter().map(Item::data_bytes).sum();
@@ -143,10 +146,14 @@ impl<'a> Reader<'a> {
         self.page = items.into();
     }
 
-    /// A page, and whether more follow. None if it has binary keys that etcd's API does not show.
+    /// The page that starts at `from`, and whether more follow. `None` if it has *binary* keys, which are not
+    /// UTF-8, and etcd's API serves another collection. After the first binary key, all pages come from that
+    /// API.
     async fn read(&mut self, from: &[u8]) -> Result<Option<(Vec<Item>, bool)>, Error> {
         if !self.has_binary_keys {
             let start = String::from_utf8_lossy(from);
+            // An empty end means no end. With a prefix, the request names that prefix, so that the permission
+            // for it is enough, and continues after the last key of the previous page.
             let range = match start.strip_suffix('\0') {
                 _ if self.prefix.is_empty() => Range::of(Span::from_to(&start, "")),
                 Some(last) => Range::of(Span::prefix(self.prefix)).after(last),
@@ -172,7 +179,8 @@ impl<'a> Reader<'a> {
         Ok(Some((items, raw.more)))
     }
 
-    /// Whether every U+FFFD in the page's keys is really part of the key.
+    /// Whether every U+FFFD in the page's keys is really part of the key, and replaces no invalid bytes. That
+    /// is so if reading the key by its text finds the same revision.
     async fn is_exact(&self, page: &Page) -> Result<bool, Error> {
         for item in page.items.iter().filter(|i| i.key.contains(char::REPLACEMENT_CHARACTER)) {
             let range = Range::of(Span::key(&item.key)).at(page.revision).keys_only();
@@ -185,6 +193,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn etcd_range(&self, from: &[u8], revision: u64) -> Result<RangeResponse, Error> {
+        // In etcd's API, a single zero byte means "from the first key" as a start, and "no end" as an end.
         let end = match KeyRange::prefix(self.prefix.as_bytes()).until {
             RangeEnd::Before(end) => end.as_bytes().to_vec(),
             RangeEnd::SingleKey | RangeEnd::Unbounded => vec![0],
@@ -199,7 +208,9 @@ impl<'a> Reader<'a> {
         self.client.etcd_range(request).await
     }
 
-    /// etcd's API shows every value as bytes, but a key that is text may hold a number or a list.
+    /// Reads the values again through `kvnode.v1`, because etcd's API has lost their types, such as number or
+    /// list. The read spans the first to the last UTF-8 key at the same revision, so its items match by
+    /// position.
     async fn restore_types(&self, items: &mut [Item], revision: u64) -> Result<(), Error> {
         let mut texts = items.iter().filter_map(Item::text_key);
         let Some(first) = texts.next() else { return Ok(()) };

@@ -74,6 +74,7 @@ async fn verify(client: &Client) -> Result<VerifyResponse, Diagnostic> {
     let (mut run, mut last_pending) = (0, Instant::now());
     loop {
         let progress = client.verify(run).await.map_err(diagnose)?;
+        // `pending` partitions are still being compared, and for `unreported` ones no leader has answered.
         let have_all_answered = progress.unreported == 0 && progress.disks_unchecked.is_empty();
         if progress.pending > 0 || progress.disks_pending > 0 {
             last_pending = Instant::now();
@@ -127,6 +128,7 @@ fn disk_notes(r: &VerifyResponse) -> Vec<String> {
 }
 
 fn output(r: &VerifyResponse) -> Output {
+    // A partition is incomplete if a replica was down or behind. One whose leader did not answer counts too.
     let (total, incomplete) = (r.partitions, r.incomplete + r.unreported);
     let (mut lines, mut problems) = (Vec::new(), Vec::new());
     if r.equal > 0 {

@@ -32,12 +32,15 @@ impl Drop for Probe {
     }
 }
 
+/// Checks the node's health once per `INTERVAL`. Marking the node as *stalled* moves its watches to another
+/// node.
 async fn run(node: Arc<Node>) {
     let mut was_serving = false;
     loop {
         sleep(INTERVAL).await;
         let Ok(channel) = node.channel().await else { continue };
         let sent = Instant::now();
+        // The timeout allows for the link's round trip, and is postponed while data moves on the link.
         let deadline = || node.link().postpone(sent, sent + node.link().allow(TIMEOUT));
         match timeout_moving(deadline, HealthClient::new(channel).check(HealthCheckRequest::default())).await
         {
@@ -51,6 +54,7 @@ async fn run(node: Arc<Node>) {
             }
             // A broken connection ends the streams by itself.
             Ok(Err(_)) => {}
+            // This marks the node as stalled, unless it has answered another call meanwhile.
             Err(_) => node.overdue(sent),
         }
     }

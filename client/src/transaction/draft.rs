@@ -1,4 +1,5 @@
-//! What one run of a transaction commits.
+//! What one run of a transaction commits, and the commit's *decider*: the collection or plain key whose
+//! partition becomes the decision partition. The client asks that partition for the commit's point.
 
 use super::guard::Guard;
 use super::log::Log;
@@ -9,7 +10,7 @@ use crate::collection::Collection;
 use proto::v1;
 use tokio::time::Instant;
 
-/// The decider of a commit whose operations have all failed. Any key is safe.
+/// The decider of a commit that names no key, because its operations have all failed. Any key is safe.
 const ANY_KEY: &str = "-";
 
 /// A commit that has no ID and no point yet.
@@ -18,7 +19,7 @@ pub(super) struct Draft<'a> {
     /// The number of earlier runs that have ended in a conflict.
     pub(super) conflicts: u32,
     pub(super) deadline: Instant,
-    /// The log of the plain keys, if the run has used any.
+    /// The transaction log of the plain keys, if the run has used any.
     pub(super) log: Option<&'a Log>,
     /// The operations that the commit itself runs, on plain keys or in the collection. It returns their
     /// results.
@@ -35,22 +36,25 @@ pub(super) struct CollectionDraft<'a> {
     pub(super) items: Vec<v1::Operation>,
 }
 
-/// The state that a run shares with its commits, for its turn at reserved keys and for the next run's.
+/// What a run keeps for its reservations. After a conflict, a run reserves its keys, and its commit ends its
+/// turn.
 #[derive(Debug, Default)]
 pub(super) struct Turn {
-    /// The reserved keys of the collection, until a commit takes their point.
+    /// The reservation of keys in the collection. A commit takes it, and uses or releases its point.
     pub(super) reservation: Option<Reservation>,
-    /// The size of the last commit.
+    /// The size of the last commit, which the next request for a point or a reservation announces.
     pub(super) commit_bytes: usize,
 }
 
 impl<'a> Draft<'a> {
+    /// The collection if the run has used one, and otherwise a plain key.
     pub(super) fn decider(&self) -> Decider<'a> {
         if let Some(part) = &self.collection {
             return Decider { client: self.client, name: part.collection.name(), is_collection: true };
         }
-        // The least written key decides, or without writes the least read one. The deciding key is checked
-        // last, so if it were the first written one, opposite transfers would deadlock.
+        // The written key that sorts first decides, or without writes the first read key: each bool says that
+        // its key is only read, and `false` sorts first. The deciding key is checked last, so if it were
+        // chosen by the order of the writes, transfers from A to B and from B to A would deadlock.
         let keys = self.operations.iter().map(|o| (o.is_get(), o.key()));
         let name = keys.chain(self.log.and_then(Log::decider)).min().map_or(ANY_KEY, |(_, key)| key);
         Decider { client: self.client, name, is_collection: false }

@@ -66,13 +66,15 @@ pub struct Totals {
     pub wounds: u64,
     /// The same, because a transaction held its locks without making progress.
     pub stalled_aborts: u64,
-    /// The same, because a cut began while a transaction that had listed plain keys was undecided.
+    /// The same, because a cut began while a transaction that had listed a range of plain keys was undecided.
     pub cut_aborts: u64,
-    /// Checks of listed ranges that this node has coordinated, and that have found them unchanged.
+    /// A commit checks that the ranges which its transaction has listed are unchanged. This counts the checks
+    /// that this node has coordinated, and that have passed.
     pub ranges_unchanged: u64,
-    /// Checks of listed ranges that this node has coordinated, and that have ended in a conflict.
+    /// The same for the checks that have ended in a conflict.
     pub ranges_changed: u64,
-    /// Partitions whose check has failed at this leader only because it could not tell what had changed.
+    /// How often such a check has failed in a partition that this node leads, only because the change log had
+    /// a gap or too many changes to compare.
     pub range_gaps: u64,
     /// Joint entries that this node proposed as a leader.
     pub joint_entries: u64,
@@ -86,7 +88,7 @@ pub struct Totals {
     pub messages_relayed: u64,
     /// How often this node gave up the leadership of a partition because it reached no quorum.
     pub resignations: u64,
-    /// Comparisons that this node led, and in which all members of a partition were equal.
+    /// Comparisons of a partition's replicas that this node led, and in which all were equal.
     pub partitions_verified: u64,
     /// Replicas that this node discarded because they differed from a majority.
     pub replicas_diverged: u64,
@@ -95,7 +97,7 @@ pub struct Totals {
 /// What transactions currently hold at a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxCounts {
-    /// The attempts that this node coordinates, including those that only have locks left to release.
+    /// The runs that this node coordinates, including those that only have locks left to release.
     pub coordinated: usize,
     /// The exclusive locks in the partitions that this node leads.
     pub exclusive_locks: usize,
@@ -125,7 +127,7 @@ pub struct StaleReadCounts {
 pub enum MessageKind {
     /// Joining, rejoin probes, identity probes and dissolving a ring.
     Join,
-    /// Failure detection, membership updates, freshness checks and Chord.
+    /// Failure detection, membership updates, freshness checks, and the Chord routing protocol.
     Gossip,
     /// Elections.
     Elect,

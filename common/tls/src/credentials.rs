@@ -1,7 +1,9 @@
 //! Loaded certificates and keys, and the rustls configurations built from them.
 //!
-//! CAs and certificates come from PEM files, from the ring's secret, or from both. The `to_` methods make the
-//! configurations for outgoing connections, and the `for_` methods those for incoming ones.
+//! CAs and certificates come from PEM files, from the ring's *secret*, or from both. Each secret yields a CA,
+//! and whoever holds the secret issues a certificate to itself. The `to_` methods make the configurations for
+//! outgoing connections, and the `for_` methods those for incoming ones. Session resumption is off in all of
+//! them, so that certificates are verified on every connection.
 
 use crate::Error;
 use crate::certificate::Certificate;
@@ -26,11 +28,12 @@ static CLIENT_VERSIONS: Versions = &[&TLS13, &TLS12];
 /// The trusted CAs, and this process's own certificate and key if it has them.
 #[derive(Clone, Debug)]
 pub struct Credentials {
+    /// All trusted CAs.
     roots: Arc<RootCertStore>,
     /// Those of `roots` that belong to a ring's secrets. They issue server certificates only to that ring's
     /// nodes.
     secret_roots: Option<Arc<RootCertStore>>,
-    /// The certificates in the CA file.
+    /// The certificates in the CA file, unparsed, for `to_server_or_self_signed`.
     named: Arc<[CertificateDer<'static>]>,
     /// The subjects of `roots`, for error messages.
     trusted: Arc<[String]>,
@@ -38,7 +41,7 @@ pub struct Credentials {
     own: Option<Identity>,
     /// The certificate that this process has issued to itself from the ring's secret.
     of_secret: Option<Identity>,
-    /// See `Credentials::with_public`.
+    /// A further certificate, which is shown only to the clients that ask for one of its names.
     public: Option<Identity>,
     expiry: Expiry,
 }
@@ -98,6 +101,7 @@ fn subjects(authorities: &[CertificateDer<'static>]) -> impl Iterator<Item = Str
     authorities.iter().filter_map(|der| Some(Certificate::read(der).ok()?.subject))
 }
 
+/// Presents this certificate to every peer.
 fn always(identity: &Identity) -> Arc<SingleCertAndKey> {
     Arc::new(SingleCertAndKey::from(Arc::clone(&identity.key)))
 }
@@ -202,6 +206,8 @@ impl Credentials {
         let builder =
             builder.map_err(other)?.dangerous().with_custom_certificate_verifier(self.verifier(policy));
         let mut config = match (&self.own, &self.of_secret) {
+            // A client's certificate from the secret is shown only to servers that trust its issuer. Any
+            // other server would end the handshake, although it may need no certificate.
             (None, Some(own)) if !own.parsed.is_node => {
                 builder.with_client_cert_resolver(Arc::new(WhereTrusted(own.clone())))
             }
@@ -210,6 +216,7 @@ impl Credentials {
         };
         config.resumption = Resumption::disabled();
         config.alpn_protocols = protocols.iter().map(|p| p.as_bytes().to_vec()).collect();
+        // This protocol is never negotiated. It asks a node for the certificate from its secret.
         if self.secret_roots.is_some() && !protocols.is_empty() {
             config.alpn_protocols.push(SECRET_PROTOCOL.into());
         }

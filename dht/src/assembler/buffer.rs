@@ -1,12 +1,15 @@
 //! The log entries that a watch of whole transactions has read and not delivered, and what each waits for.
 //!
-//! A *lane* here is the queue of one partition's entries. A transaction can be delivered when each of its
-//! places is *settled*: all entries before the place are delivered, and its part there is read or known to be
-//! empty. That part may stand behind other entries in its lane. It is then delivered *ahead* of the position.
+//! A *lane* here is the queue of one partition's entries. A transaction has a place in each of its
+//! partitions, and its *part* there is the entry with its watched events. It can be delivered when each place
+//! is *settled*: all entries before the place are delivered, and its part there is read or known to be empty.
+//! That part may stand behind other entries in its lane. It is then delivered *ahead* of the position.
+//!
+//! When memory is short, an entry's events are *dropped*. The entry keeps its turn, and is read again later.
 //!
 //! Invariants:
 //! 1. An entry with watched events up to `read` is in its lane, in `ahead`, or before both.
-//! 2. A watermark holds at or before `read`.
+//! 2. Each partition's watermark was valid at or before its position in `read`.
 //! 3. A transaction is known for as long as one of its entries is in a lane.
 
 use messages::key_watch::{Awaited, Demand, EventKind, WatchEvent, WatchPosition};
@@ -65,7 +68,7 @@ impl Transaction {
 
 /// Why the first entry of a lane cannot be delivered.
 pub(super) enum Obstacle {
-    /// There is none, or more has to be read.
+    /// The lane is empty, or more has to be read from the feed.
     Feed,
     /// The entries of this partition up to this index come first.
     Earlier(PartitionId, Index),
@@ -74,7 +77,7 @@ pub(super) enum Obstacle {
 /// Entries that are delivered together.
 pub(super) struct Unit {
     pub(super) entries: SmallVec<EntryName, 2>,
-    /// Their transaction, if they are all that is left of one with places.
+    /// Their transaction, if its places are known. The entries are then all its undelivered parts.
     pub(super) whole: Option<TxId>,
     /// Whether it is one entry of a transaction whose other parts are unknown.
     pub(super) lacks_places: bool,
@@ -196,7 +199,7 @@ impl Buffer {
     }
 
     /// Adds an entry that a reply has brought, with its events if it `keeps` them. An entry that was read
-    /// before gets its dropped events back. `advance` follows the reply's last entry.
+    /// before gets its dropped events back. The caller calls `advance` after the reply's last entry.
     pub(super) fn add(
         &mut self,
         partition: PartitionId,
@@ -205,6 +208,7 @@ impl Buffer {
         keeps: bool,
     ) {
         let Some(&read) = self.read.indexes.get(partition.index()) else { return };
+        // An event may carry its transaction with its places and the watermark (`placed`), or only name it.
         let (mut placed, mut named) = (None, None);
         for event in &mut events {
             placed = event.placed.take().or(placed);
@@ -274,6 +278,8 @@ impl Buffer {
     /// What has to be read before a place of a transaction can be settled, or `None` if enough is read.
     fn unread(&self, transaction: &Transaction, place: Place) -> Option<Awaited> {
         let read = self.read.indexes[place.partition.index()];
+        // Where the transaction only reads, the entries before its place suffice. Where the entry at the
+        // place has its writes, that one is needed too.
         let entry = match place.role {
             Role::Reads => place.index.saturating_sub(1),
             Role::Writes => place.index,
@@ -329,6 +335,7 @@ impl Buffer {
     fn check_places(&mut self, tx: TxId) -> Result<bool, Obstacle> {
         let Some(transaction) = self.transactions.get(&tx) else { return Ok(false) };
         let Some(unmet) = &transaction.unmet else { return Ok(false) };
+        // The search runs from the back, so that the settled places after the obstacle can be cut off.
         let obstacle = unmet.iter().enumerate().rev().find_map(|(position, place)| {
             if self.unread(transaction, *place).is_some() {
                 return Some((position, Obstacle::Feed));

@@ -1,4 +1,5 @@
-//! Sets up TLS once the node knows its addresses.
+//! Sets up TLS once the node knows its addresses. A node can issue its own certificate from the ring's
+//! secret, and that certificate must have every name and address by which clients reach the node.
 
 use crate::listen::Sockets;
 use crate::setup::Setup;
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// `None` if TLS is off.
+/// Loads the TLS settings, with the node's own names added to the configured ones. `None` if TLS is off.
 pub(super) fn load(setup: &Setup, sockets: &Sockets) -> Result<Option<Arc<NodeTls>>, tls::Error> {
     let Some(security) = setup.settings.security.clone() else { return Ok(None) };
     let names = security.names.into_iter().chain(own_names(&setup.settings, sockets));
@@ -21,6 +22,7 @@ pub(super) fn load(setup: &Setup, sockets: &Sockets) -> Result<Option<Arc<NodeTl
 
 /// The addresses and names by which clients are likely to reach this node.
 fn own_names(settings: &Settings, sockets: &Sockets) -> impl Iterator<Item = String> {
+    // The overlay's and the client port's addresses, each as it is advertised and as it is bound.
     let bound = [sockets.addr, sockets.bound, sockets.client_addr, sockets.clients_bound];
     let addresses = bound.into_iter().chain(settings.etcd_listen.iter().map(|listen| listen.address));
     let addresses = addresses.map(|address| address.ip()).filter(|ip| !ip.is_unspecified());

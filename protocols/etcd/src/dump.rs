@@ -51,13 +51,15 @@ impl Dump {
         self.next.as_ref().is_some_and(|range| range.projection == Projection::Count)
     }
 
-    /// Dumps the current revision, from a pin if it has more than one page.
+    /// Dumps the current revision, from a pin if it has more than one page. The first page is read once only
+    /// to find that out, and then discarded.
     pub(super) async fn pinned(etcd: Etcd) -> Result<Dump, Status> {
         let mut probe = Dump::new(etcd.clone(), 0);
         probe.next().await?;
         if probe.is_over() {
             return Ok(Dump::new(etcd, 0));
         }
+        // The dump goes on without a pin if this node finds no leader, or if the pin is refused.
         let pin = tokio::select! {
             biased;
             () = etcd.leadership.missing() => None,
@@ -70,11 +72,12 @@ impl Dump {
     /// The next page, or `None` after the last one.
     pub(super) async fn next(&mut self) -> Result<Option<RangePage>, Status> {
         let Some(mut range) = self.next.take() else { return Ok(None) };
-        // A dump has no deadline, so it waits for its turn without one.
+        // A dump has no deadline, so it waits for its turn without one. Every page after the first is a scan.
         let _slot = match core::mem::replace(&mut self.is_scan, true) {
             true => Some(self.etcd.api.account().wait_for(Work::Scan, self.staleness.is_some()).await),
             false => None,
         };
+        // A pin that fails is dropped, and the query below continues at the same key and revision.
         if let Some(pin) = self.pin.take()
             && let Ok((items, is_last)) = pin.next_page().await
         {

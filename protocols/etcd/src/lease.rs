@@ -23,6 +23,7 @@ const TTL_MAX: i64 = 9_000_000_000;
 const BUFFERED_RESPONSES_MAX: usize = 16;
 
 impl Etcd {
+    /// Renews a lease. The answer comes from the leader, so it also shows that this node has one (`heard`).
     pub(super) async fn renew_lease(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let renewed = self.collections().renew(&self.collection, LeaseId(id)).await;
         let (revision, ttl) = renewed.map_err(to_status)?;
@@ -32,6 +33,7 @@ impl Etcd {
         Ok(LeaseKeepAliveResponse { header, id, ttl: ttl.map_or(0, to_i64) })
     }
 
+    /// Answers a keep-alive stream's requests in order, until the client ends it or a renewal fails.
     async fn renew_all(
         &self,
         mut requests: Streaming<LeaseKeepAliveRequest>,
@@ -56,6 +58,7 @@ impl Lease for Etcd {
             return Err(Status::out_of_range(TTL_TOO_LARGE));
         }
         let ttl_s = u64::try_from(ttl).unwrap_or(0).max(TTL_MIN);
+        // The ID 0 asks the server to choose one.
         let name = (id != 0).then_some(LeaseId(id));
         let granted = self.collections().grant(&self.collection, name, ttl_s).await;
         let (LeaseId(id), edited) = granted.map_err(to_status)?;
@@ -77,6 +80,7 @@ impl Lease for Etcd {
         task::spawn(async move {
             let ended = tokio::select! {
                 ended = etcd.renew_all(r.into_inner(), &sender) => ended,
+                // The node stops, has lost the leader that the client requires, or the user has lost access.
                 status = etcd.interrupted() => Err(status),
                 () = sender.closed() => return,
             };
@@ -110,6 +114,7 @@ impl Lease for Etcd {
     }
 
     async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> RpcResult<LeaseLeasesResponse> {
+        // This is a stale read, because etcd answers it from the member's own state.
         let (revision, leases) = self.serializable().leases(&self.collection).await.map_err(to_status)?;
         self.hold_response(size_of_val(leases.as_slice()))?;
         let leases = leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect();

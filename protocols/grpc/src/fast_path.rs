@@ -3,7 +3,11 @@
 //!
 //! [`super::kv`] and [`super::transactions`] define their semantics. Nothing here blocks: large responses are
 //! built on another runtime. A call in a collection may need several requests, so it runs its usual handler,
-//! as a task of this thread.
+//! as a task of this thread. Calls that this module `declines` take the *general path*: those handlers on
+//! that other runtime.
+//!
+//! A call's memory is charged to its account. `charge_to_plain_keys` chooses the tenant that pays, unless the
+//! call's collection is known.
 
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
@@ -73,7 +77,7 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
 
 /// Whether a message needs the general path. That holds for:
 /// - a large message
-/// - a repeated commit, whose errors differ
+/// - a repeated commit, whose errors differ from those of a first sending
 /// - a read of a range, which has to end when its client leaves
 /// - a call in the registry, whose edits start tasks
 pub(crate) fn declines(path: &str, is_repeated: bool, message: &[u8]) -> bool {
@@ -160,6 +164,7 @@ impl GrpcApi {
     pub(crate) fn serve_fast_path(&self, call: PackedCall<'_>) {
         let PackedCall { core, path, caller, message, responder, .. } = call;
         let Some(serve) = method(path) else { return responder.send_status(Status::unimplemented(path)) };
+        // A message up to this size is not counted.
         if message.len() > Class::Requests.free_bytes() {
             responder.account().charge_to_plain_keys();
             if let Err(report) = responder.account().hold(Class::Requests, message.len()) {
@@ -187,6 +192,8 @@ impl GrpcApi {
 }
 
 impl KvCall<'_> {
+    /// Serves a call that is one request to the core. `prepare` yields that request, and what converts its
+    /// reply.
     fn unary<R: Message + Default, T: Message + 'static>(
         self,
         prepare: fn(&GrpcApi, R) -> Result<Prepared<T>, ApiError>,
@@ -205,6 +212,9 @@ impl KvCall<'_> {
         let form = api.value_form();
         responder.submit(core, request, move |reply, responder| {
             let is_expensive = offload::is_expensive(&reply);
+            // A value that was found is encoded straight from its stored form. A large one is sent without a
+            // copy if it needs no conversion. An expensive tree is built on another thread, and any other
+            // value is copied here.
             if let Reply::Value { value: Some(value), version } = reply.without_age() {
                 let stale =
                     if let Reply::Stale { age, .. } = reply { Some(Staleness::of(age)) } else { None };
@@ -244,6 +254,8 @@ impl KvCall<'_> {
         }
     }
 
+    /// Serves `Commit`. One that uses a collection runs its handler, and any other is one request to the
+    /// core.
     fn commit(self) {
         let KvCall { api, core, caller, message, responder } = self;
         responder.account().charge_to_plain_keys();
@@ -263,6 +275,8 @@ impl KvCall<'_> {
         }
     }
 
+    /// Serves `Execute`. It runs the handler if it uses a collection, lists keys, or drops the writes of its
+    /// transaction log. Otherwise it is one request to the core.
     fn execute(self) {
         let KvCall { api, core, caller, message, responder } = self;
         responder.account().charge_to_plain_keys();
@@ -294,6 +308,7 @@ impl KvCall<'_> {
         });
     }
 
+    /// Serves `Batch`. Each operation is a request of its own, and fails on its own.
     fn batch(self) {
         let KvCall { api, core, caller, message, responder } = self;
         let (account, parent, timeout) = (responder.account().clone(), responder.parent, responder.timeout);
@@ -380,6 +395,8 @@ impl PendingBatch {
         }
     }
 
+    /// Records the reply to operation `i`, unless the deadline has ended the batch. Once the values are
+    /// large, each further one needs memory, and its operation fails if there is none.
     fn on_reply(&mut self, i: usize, finish: Finisher, reply: Reply) {
         let total_bytes = self.value_bytes + value_bytes(&reply);
         if self.responder.is_none() {
@@ -407,6 +424,7 @@ impl PendingBatch {
         // A small response is built and encoded synchronously, so its decoded values need no grant.
         let account = is_expensive.then(|| responder.account().clone());
         let slots = core::mem::take(&mut self.slots);
+        // `build_and_send` reserves the values again.
         self.grant.force(0);
         responder.build_and_send(is_expensive, self.value_bytes, move || response(slots, account.as_ref()));
     }

@@ -78,6 +78,7 @@ impl GrpcApi {
         })
     }
 
+    /// Reserves the memory for a page's documents, and converts them.
     async fn documents_of(&self, page: &Page) -> Result<Vec<v1::Document>, ApiError> {
         self.hold_items(page.found.iter().map(|found| &found.item)).await?;
         Ok(page.found.iter().map(|found| document_to_wire(found, self.value_form())).collect())
@@ -94,6 +95,7 @@ impl GrpcApi {
         };
         let snapshot = if r.snapshot.is_empty() { None } else { Some(id_from_wire(&r.snapshot)?) };
         let listing = listing_of(&r);
+        // A token is *sealed* with a checksum of `listing`. An empty one asks for the first page.
         let page = if r.page.is_empty() {
             &[][..]
         } else {
@@ -103,6 +105,7 @@ impl GrpcApi {
         let v1::PageRequest { collection, prefix, filter, limit, revision, .. } = r;
         let find = v1::FindRequest { collection, prefix, filter, limit, page, keys_only: false, revision };
         let query = self.query_of(find, snapshot)?;
+        // A partial scan does not wait again for the partitions that earlier pages have given up on.
         let skipped =
             || query.page.as_ref().map_or_else(PartitionSet::default, |token| token.skipped.clone());
         let query = ScanQuery {
@@ -125,6 +128,7 @@ impl GrpcApi {
             count: page.count,
             revision: page.revision,
             plan: Some(plan_to_wire(page.plan)),
+            // Release 0.9 ignores some options and omits this field, by which a client can tell.
             confirms_options: true,
             stale: r.stale.map(|_| v1::Staleness::of(page.age)),
             missing_partitions: page.missing.iter().map(|id| id.0).collect(),
@@ -155,7 +159,8 @@ impl GrpcApi {
         snapshot: Option<ClientSnapshotId>,
     ) -> Result<v1::ListKeysResponse, ApiError> {
         let skipped = r.skipped_partitions.iter().filter(|id| **id < Partitions::COUNT_MAX);
-        // A limit on the age is a promise about every key, which a missing partition would break.
+        // A stale listing is partial exactly if it has no limit on the age. Such a limit is a promise about
+        // every key, which a missing partition would break.
         let is_partial = r.stale.map_or(r.partial, |stale| stale.age_max().is_none());
         let query = ScanQuery {
             partial: is_partial.then(|| skipped.copied().map(PartitionId).collect()),

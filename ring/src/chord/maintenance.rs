@@ -1,8 +1,15 @@
-//! Ring maintenance: stabilise, rectify, fix fingers, and the self-lookups that join and merge rings.
+//! Keeps a node's Chord routing state correct: its predecessor, its list of successors, and its *fingers*,
+//! which are nodes at distances that double. Here, the *ring* is the circle that the successors form, and a
+//! *member* is a node that has joined that circle.
+//!
+//! A node *stabilises* by periodically querying its first successor for that node's neighbours. It
+//! *rectifies* by adopting a closer predecessor, and *fixes* a finger by looking it up again. A node adopts a
+//! neighbour only after a message from it, so one of which it merely hears is queried first.
 //!
 //! In a *self-lookup*, a node asks another for the nodes around its own position. A joining node finds its
-//! successor that way. A member repeats it through the *hosts* by which it joined, through lost peers and
-//! through fingers, because an answer that differs from its own view reveals a split ring.
+//! successor that way, through the *hosts*: the nodes that it was given to join by. A member repeats the
+//! lookup through those, through lost peers and through fingers, because an answer that differs from its own
+//! view reveals a split ring. It then sends `Introduce`, so that nodes of the two parts meet and merge.
 //!
 //! Source: Zave 2017, section 4; Stoica et al. 2001, section 4.4; Shafaat, Ghodsi, Haridi 2009.
 
@@ -38,6 +45,7 @@ impl Chord {
         }
         match self.neighbours.first() {
             Some(first) => self.query_neighbours(now, first),
+            // The empty list has all other nodes of the ring: this node is alone.
             None if self.neighbours.covers_ring() => {}
             None => self.seek_successor(now),
         }
@@ -77,6 +85,7 @@ impl Chord {
             self.lost.push_back(lost);
             self.start_self_lookup(now, Some(lost.node));
         }
+        // The successors are all known nodes, so there are no fingers. Only a host can be in another part.
         if covers_ring {
             self.try_next_host(now);
             return;
@@ -120,6 +129,8 @@ impl Chord {
         }
     }
 
+    /// Answers a query for this node's neighbours. A member sends its `position` with the query, and thereby
+    /// offers itself as the predecessor. A node that is still joining sends none.
     pub(super) fn on_get_neighbours(
         &mut self,
         now: Time,
@@ -208,6 +219,7 @@ impl Chord {
         }
     }
 
+    /// Notes for `after_input` that the neighbours have changed, and stabilises more often again.
     pub(super) fn on_change(&mut self, now: Time) {
         self.is_changed = true;
         self.stabilise_timer.reset(now);
@@ -221,6 +233,7 @@ impl Chord {
         if core::mem::take(&mut self.is_list_changed)
             && let Some(predecessor) = self.predecessor().filter(|_| self.is_member())
         {
+            // The id 0 marks a message that answers no query.
             self.send_neighbours(predecessor.node, 0);
         }
     }
@@ -230,6 +243,7 @@ impl Chord {
         self.send(to, ChordMessage::Neighbours { query, predecessor, successors });
     }
 
+    /// Queries `peer`, unless a query to it is already pending.
     fn query_neighbours(&mut self, now: Time, peer: Peer) {
         if let Some(query) = self.queries.start(now, peer) {
             self.send_get_neighbours(peer, query);

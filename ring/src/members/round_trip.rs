@@ -49,6 +49,7 @@ pub(super) struct RoundTrips {
 }
 
 impl RoundTrips {
+    /// Notes that a ping with the sequence number `probe` was sent.
     pub(super) fn on_pinged(&mut self, now: Time, probe: u64) {
         if self.in_flight.len() >= IN_FLIGHT_MAX {
             self.in_flight.pop_front();
@@ -56,8 +57,10 @@ impl RoundTrips {
         self.in_flight.push_back((probe, now));
     }
 
-    /// Returns the new estimate, if the ack yields a sample. A jump counts at once, until the next sample
-    /// refutes it.
+    /// Returns the new estimate, or `None` if the ack's ping is no longer remembered. The estimate is the
+    /// median. A jump counts at once, until the next sample refutes it, but may be a mere stall, and so
+    /// counts only up to `ROUND_TRIP_ASSUMED`. For example, after 20, 20, 20 and 1500 ms, the estimate is 800
+    /// ms.
     pub(super) fn on_ack(&mut self, now: Time, probe: u64) -> Option<Duration> {
         let (_, sent) = self.in_flight.iter().find(|(p, _)| *p == probe)?;
         let sample = now.since(*sent).min(SAMPLE_MAX);

@@ -12,6 +12,8 @@ use std::sync::Arc;
 pub(crate) struct EffectivePermissions {
     pub(crate) user: Arc<RingUser>,
     pub(crate) roles: Box<[Arc<Role>]>,
+    /// Whether a prefix that was granted without a collection covers only plain keys, or also the collections
+    /// whose names have it. That depends on the ring's feature level.
     pub(crate) prefix_rule: PrefixRule,
 }
 
@@ -24,12 +26,12 @@ impl EffectivePermissions {
         Arc::new(EffectivePermissions { user: Arc::new(entry.into()), roles: Box::default(), prefix_rule })
     }
 
-    /// The user may do what any of these allows.
+    /// The user's own permissions, and those of each role. The user may do what any of these allows.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &UserEntry> {
         core::iter::once(&self.user.entry).chain(self.roles.iter().map(|role| &role.permissions))
     }
 
-    /// The prefixes of the plain keys that the user may read.
+    /// The prefixes of the plain keys that the user may read. A permission to write includes reading.
     pub(crate) fn readable(&self) -> impl Iterator<Item = &String> {
         self.entries().flat_map(|entry| entry.read.iter().chain(&entry.write))
     }
@@ -40,6 +42,7 @@ impl EffectivePermissions {
         collections.flat_map(|keys| keys.read.iter().chain(&keys.write))
     }
 
+    /// The key space of the user's etcd requests, if it has one of its own. Roles do not affect it.
     pub(crate) fn etcd_key_space(&self) -> Option<&String> {
         self.user.entry.etcd_key_space.as_ref()
     }

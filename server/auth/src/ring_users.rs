@@ -1,6 +1,7 @@
 //! The users and roles that the ring stores, as records of its own collection and as messages of `kvnode.v1`.
 //!
 //! A record is JSON. Nodes of later releases read it, so its fields only ever grow, with a new feature level.
+//! A `UserEntry` is one user's credentials and permissions, in the form that a users file has too.
 
 use crate::password::Password;
 use crate::range_permission::RangePermission;
@@ -65,7 +66,8 @@ pub trait Record: Serialize + DeserializeOwned {
 pub struct RingUser {
     /// What a users file also holds.
     pub entry: UserEntry,
-    /// When tokens expire, in Unix seconds by their hashes.
+    /// When tokens expire, in Unix seconds, by the token's hash. Other tokens never expire, which is 0 in a
+    /// message.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub expiries: BTreeMap<String, u64>,
     /// The roles whose permissions it also has.
@@ -147,7 +149,8 @@ impl From<UserEntry> for RingUser {
 }
 
 impl RingUser {
-    /// The hashes of its tokens and of its password's login, and its certificate names.
+    /// Everything that identifies the user: the hashes of its tokens, its certificate names, and the hash of
+    /// its *login*, the token that a client gets for the password.
     pub fn credentials(&self) -> impl Iterator<Item = &String> {
         let login = self.password.iter().map(|password| &password.login_hash);
         self.entry.tokens.iter().chain(&self.entry.certificates).chain(login)
@@ -232,6 +235,7 @@ fn permissions_from_wire(permissions: Option<&v1::Permissions>) -> UserEntry {
     }
 }
 
+/// The permissions inside collections, by collection. Those that name the same one are merged.
 fn inside_from_wire(collections: Vec<v1::CollectionPermissions>) -> BTreeMap<String, KeyPrefixes> {
     let mut all = BTreeMap::<_, KeyPrefixes>::new();
     for inside in collections {

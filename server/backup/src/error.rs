@@ -1,9 +1,9 @@
-//! Why a backup cannot be read.
+//! The errors of backup files, and the code and the advice that a user gets for each.
 
 use crate::FORMAT;
 use errors::Diagnostic;
 
-/// Why a backup cannot be read or written.
+/// Why a backup cannot be read or written. In the variants and their messages, "it" is the backup's file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// Reading failed.
@@ -70,6 +70,8 @@ impl FileError {
 
     /// The error for a user. `name` is the file's path, or a description of it.
     pub fn diagnose(&self, name: &str) -> Diagnostic {
+        // A reader, such as one that decrypts, can only return an IO error, so it wraps the real error in
+        // one.
         if let Some(diagnostic) = self.carried() {
             return diagnostic.clone();
         } else if let Some(inner) = self.inner::<FileError>() {

@@ -18,6 +18,9 @@ pub(super) fn fit_failure_detector(layers: &mut Layers) {
     let [has_ping, has_suspect, has_dead] =
         [PING, SUSPECT, DEAD].map(|name| *layers.get(name).1 != Origin::Default);
 
+    // `suspect-after` follows the timeout that it has crossed. If the user has set both others, and that
+    // ratio does not fit between them, it takes their mean. For example, `ping-interval` 10s and `dead-after`
+    // 15s give 12.5s instead of 20s.
     if !has_suspect && (suspect <= ping || suspect >= dead) {
         let (preferred, source) =
             if suspect <= ping { (ping.saturating_mul(2), PING) } else { (dead / 9 * 5, DEAD) };
@@ -34,6 +37,7 @@ pub(super) fn fit_failure_detector(layers: &mut Layers) {
     }
 }
 
+/// Sets a timeout, and records the setting from which it was derived.
 fn derive(layers: &mut Layers, name: &'static str, time: Duration, source: &'static str) {
     let text = match time.as_millis() {
         ..10 => format!("{}us", time.as_micros()),

@@ -1,4 +1,5 @@
-//! Parsers for setting values: addresses, durations and sizes.
+//! Parsers for setting values: addresses, durations and sizes. A parameter `port` is the default port, for a
+//! text that has none. An error is a sentence for the user.
 
 use core::fmt;
 use fundu::{CustomDurationParser, CustomTimeUnit, TimeUnit};
@@ -67,6 +68,7 @@ pub fn socket_addr(text: &str, port: u16) -> Result<SocketAddr, String> {
     reject_service_url(text)?;
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
     IpAddr::from_str(bare).map(|ip| SocketAddr::new(ip.to_canonical(), port)).map_err(|_| {
+        // A setting without a default port passes 0, which would make a poor example.
         let port = if port == 0 { 8000 } else { port };
         format!("\"{text}\" is not an IP address such as 10.2.1.3, 10.2.1.3:{port} or [fd00::3]:{port}")
     })
@@ -78,7 +80,8 @@ fn reject_service_url(text: &str) -> Result<(), String> {
     Err(format!("\"{text}\" is a Kubernetes or Docker service URL, not an address; write {address}"))
 }
 
-/// Parses a link-local address whose zone is an interface name or index.
+/// Parses a link-local address whose IPv6 zone is an interface name or index. `address` and `rest` are the
+/// parts of `text` before and after its `%`.
 fn zoned(text: &str, address: &str, rest: &str, port: u16) -> Result<SocketAddr, String> {
     let wrong =
         || format!("\"{text}\" is not an address with a zone, such as fe80::3%eth0 or [fe80::3%eth0]:{port}");
@@ -103,6 +106,7 @@ fn zoned(text: &str, address: &str, rest: &str, port: u16) -> Result<SocketAddr,
 
 /// Parses an IP address or host name, with `port` as the default port.
 pub fn host(text: &str, port: u16) -> Result<Host, String> {
+    // A name has no `%`, so such a text gets the error of an address.
     if text.contains('%') || socket_addr(text, port).is_ok() {
         let a = socket_addr(text, port)?;
         let host = match a {

@@ -1,7 +1,9 @@
 //! Turns a draft into a transaction of the collection.
 //!
 //! A key has up to four records: its value, `\0meta`, `\0lock` and `\0delay`
-//! (`docs/design/consul-layout.md`).
+//! (`docs/design/consul-layout.md`). The draft has a `Slot` for each key, with the records as they were read
+//! (`stored`) and the key's state after the request (`entry`). A *tree* is all keys with a prefix. The *lock
+//! delay* is the time after a session's end in which no other session may lock its keys.
 //!
 //! For example, a session locks the existing key `a`, in a draft that was read at revision 50. The
 //! transaction compares the revisions of the session's record and of `a`, and requires that no other record
@@ -36,6 +38,8 @@ pub(crate) fn transaction(draft: &Draft, revision: u64) -> Option<Txn> {
     (!success.is_empty()).then(|| Txn { compares: compares(draft, revision), success, failure: Vec::new() })
 }
 
+/// The comparisons of invariant 1, for the trees that were read, the sessions, and each key. A missing record
+/// compares as revision 0.
 fn compares(draft: &Draft, revision: u64) -> Vec<Compare> {
     let signed = |revision: u64| i64::try_from(revision).unwrap_or(i64::MAX);
     let not_written = |span| Compare {
@@ -65,6 +69,7 @@ fn compares(draft: &Draft, revision: u64) -> Vec<Compare> {
     all
 }
 
+/// Adds the puts and deletions that take a key's records from `slot.stored` to `slot.entry`.
 fn write_records(key: &Key, slot: &Slot, ops: &mut Vec<Op>) {
     let mut set = |kind: Kind, record: Option<(Value, LeaseId)>| match record {
         Some((value, lease)) => ops.push(put(kind.of(key), Some(value), lease)),
@@ -96,6 +101,7 @@ fn write_records(key: &Key, slot: &Slot, ops: &mut Vec<Op>) {
             set(Kind::Lock, None);
             set(Kind::Delay, None);
         }
+        // The key keeps its holder, or has had none.
         (Some(_), None) | (None, _) => {}
     }
 }

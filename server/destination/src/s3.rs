@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
-/// A page has up to 1000 keys, but may have fewer or none.
+/// The most pages of one listing. A page has up to `PAGE_KEYS_MAX` keys, but may have fewer or none.
 const PAGES_MAX: usize = 5000;
 const PAGE_KEYS_MAX: usize = 1000;
 /// A search for the first few files may have to pass the delete markers of months, at some 30,000 a second.
@@ -70,9 +70,12 @@ impl S3 {
                 None => after.as_deref().map(|after| ("start-after", after)),
             });
             let call = Call::new(Method::Get, "", &query);
+            // Asking for less than one page is a search for the first few files.
             let call = if files_max < PAGE_KEYS_MAX { call.waiting(SEARCH_TIMEOUT) } else { call };
             let page = self.client.document(&call, "ListBucketResult")?;
             for (key, size) in page.all("Contents/Key").zip(page.all("Contents/Size")) {
+                // S3 lists in order, but has no upper bound, so the range's end is checked here. The prefix
+                // and the start are checked too, although the request names them.
                 let name = key.strip_prefix(&self.prefix).filter(|_| key.starts_with(&prefix));
                 match (name, &range) {
                     (Some(name), Some(range)) if name >= range.end => return Ok(files),

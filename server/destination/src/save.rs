@@ -50,6 +50,7 @@ pub fn last_sequence(storage: &dyn Storage, ring: RingId) -> Result<u64, Diagnos
     let Some((newest, _)) = listing.published().next_back() else { return Ok(0) };
     // An attempt that has left no file still orders the deltas after it. They may continue any earlier base.
     let bases = Vec::from_iter(listing.published().map(|(name, _)| name.sequence));
+    // The listing has no upper bound, and stops at the first chain that it finds.
     let (chains, _) = deltas::newest(storage, ring, &bases, u64::MAX, |_| true)?;
     let of_deltas = chains.values().flat_map(|chain| chain.files.keys()).map(|name| name.attempt);
     Ok(listing.unfinished().map(|name| name.sequence).chain(of_deltas).fold(newest.sequence, u64::max))
@@ -104,7 +105,7 @@ pub enum Occasion {
 pub trait SavedRing {
     /// Starts a backup. Returns the Unix time of its instant, and its bytes.
     fn take(&self) -> Result<(u64, Box<dyn Read>), Diagnostic>;
-    /// Fails if a later attempt has begun.
+    /// Fails if a later attempt has begun, which supersedes this one.
     fn confirm_claim(&self) -> Result<(), Diagnostic>;
 }
 
@@ -154,6 +155,8 @@ impl SaveJob<'_> {
         Ok((end, written.expect("a base is always written")))
     }
 
+    /// Looks for a fork, settles earlier uploads, saves, and deletes old files. `is_base` says that the
+    /// backup begins a chain. Also returns the id of the new file, unless none was needed.
     fn attempt(
         &self,
         source: &dyn SavedRing,
@@ -180,10 +183,12 @@ impl SaveJob<'_> {
         if ends_fork {
             storage.touch(&ForkMark { sequence: saved.name.sequence, is_start: false }.name(self.ring))?;
         }
+        // During a fork nothing is deleted (invariant 3), and the fork is reported as the reason.
         let tidied = match fork.filter(|_| !ends_fork) {
             Some(sequence) => Err(fork::error(storage, sequence)),
             None => tidy::thin_out(self.transfer, saved.name, is_base),
         };
+        // The backup is safe, so a failed check does not fail the attempt. The next attempt repeats it.
         let saved = Saved { key_check: self.check_keys().unwrap_or_default(), ..saved };
         Ok((AttemptEnd { saved, untidy: tidied.and(unsettled).err() }, written))
     }
@@ -225,6 +230,7 @@ impl SaveJob<'_> {
         };
         let (newest, mut unreadable) = (listing.published().next_back().map(|(name, _)| name), Vec::new());
         let settled = tidy::try_each(listing.unfinished().rev().filter(is_due), |name| {
+            // An upload that is older than a published backup is obsolete, and may be removed.
             self.transfer.settle(&name.to_string(), Some(name) < newest).map_err(
                 |unsettled| match unsettled {
                     Unsettled::Unreadable(error) => {
@@ -238,7 +244,9 @@ impl SaveJob<'_> {
         if unreadable.len() >= UNREADABLE_UPLOADS_MAX { Err(unreadable.swap_remove(0)) } else { Ok(settled) }
     }
 
-    /// Returns the newest backup, and its id if it was written now.
+    /// Returns the newest backup, and its id if it was written now. With `needs_file`, a file is written even
+    /// if nothing has changed. Its number is this attempt's, raised to `sequence_min` and above all published
+    /// ones.
     fn save(
         &self,
         listing: &Listing,
@@ -284,6 +292,7 @@ impl SaveJob<'_> {
             time_s,
             is_encrypted: transfer.keys.recipient().is_some(),
         };
+        // `store` keeps no file, and returns `None`, if the content turns out to have this digest.
         let unwanted = previous.map(|saved| saved.digest.as_str());
         Ok(match transfer.store(&name.to_string(), &mut content, self.bytes_estimate, unwanted)? {
             Some(new) => {
@@ -316,9 +325,11 @@ impl SaveJob<'_> {
         let bases: Vec<BackupName> =
             self.list()?.published().map(|(name, _)| name).filter(|name| name.is_encrypted).collect();
         let sequences: Vec<u64> = bases.iter().map(|name| name.sequence).collect();
+        // No chain is enough, so that all are listed.
         let (chains, _) = deltas::newest(self.transfer.storage, self.ring, &sequences, u64::MAX, |_| false)?;
         for base in bases {
             let deltas = chains.get(&base.sequence).map_or(&[][..], |chain| &chain.published);
+            // A delta has no size if only its receipt is left.
             let ends = deltas.first().into_iter().chain(deltas.last()).filter(|delta| delta.bytes.is_some());
             for name in [base.to_string()].into_iter().chain(ends.map(|delta| delta.name.to_string())) {
                 match self.transfer.header(&name) {

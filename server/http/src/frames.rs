@@ -1,4 +1,5 @@
-//! The little HTTP/2 framing that is needed before `h2` sees the bytes of a connection.
+//! The little HTTP/2 framing that is needed before the `h2` crate sees the bytes of a connection: to tell
+//! whether a client has begun a request, and to limit how many frames `h2` reads at once (`inbound`).
 //!
 //! Source: RFC 9113, sections 3.4 and 4.1.
 
@@ -12,6 +13,7 @@ pub(super) const GOAWAY_UNPROCESSED: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 
 /// GOAWAY without an error, which announces the end of the connection and excludes no stream yet.
 pub(super) const GOAWAY_NOTICE: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
+/// The type of the frame with which a request begins.
 const HEADERS: u8 = 1;
 
 /// The fixed header of a frame.
@@ -38,9 +40,10 @@ impl FrameHeader {
 /// Follows the frame boundaries in what a client sends, from its preface on.
 #[derive(Debug)]
 pub(super) struct FrameScanner {
+    /// A frame's header can arrive in pieces. The first `header_bytes` of it have been seen.
     header: [u8; HEADER_BYTES],
     header_bytes: usize,
-    /// What is still to come of the current payload.
+    /// What is still to come of the current payload, or at first of the preface.
     skip_bytes: usize,
 }
 
@@ -49,8 +52,9 @@ impl FrameScanner {
         FrameScanner { header: [0; HEADER_BYTES], header_bytes: 0, skip_bytes: PREFACE.len() }
     }
 
-    /// Consumes `bytes` up to the first frame that `admit` refuses, and returns their number. The argument of
-    /// `admit` says whether the frame is known to be HEADERS.
+    /// Consumes `bytes` up to the first frame that `admit` refuses, and returns their number. `admit` is
+    /// called at the first byte of each frame, and is told whether that frame is HEADERS. The type is a
+    /// header's fourth byte, so a frame counts as another one if `bytes` ends before that byte.
     pub(super) fn advance(&mut self, bytes: &[u8], mut admit: impl FnMut(bool) -> bool) -> usize {
         let mut at = 0;
         loop {

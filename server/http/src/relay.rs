@@ -1,4 +1,5 @@
-//! Relays HTTP/2 calls between the thread that owns the connection and the slow-path runtime.
+//! Sends the response to an HTTP/2 call that the fast path has not answered. The response is produced on
+//! another runtime, and the thread that owns the connection passes its body on, as fast as the client reads.
 
 use crate::BoxError;
 use crate::protocol::ResponseFuture;
@@ -19,6 +20,7 @@ use tonic::body::Body;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Sends the response to a request. Completes when all of it is queued, or the client has reset the stream.
+/// `is_head` says that the request was HEAD, whose response has no body.
 pub(super) async fn deliver(mut answer: ResponseFuture, is_head: bool, mut respond: SendResponse<Bytes>) {
     let response = poll_fn(|context| {
         if respond.poll_reset(context).is_ready() {
@@ -56,6 +58,7 @@ async fn send(
             if let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(context) {
                 return Poll::Ready(frame.map(|f| f.map_err(BoxError::from)));
             }
+            // While the body has nothing to send, a reset by the client ends the wait.
             let reason = ready!(stream.poll_reset(context));
             Poll::Ready(Some(Err(reason.map_or_else(BoxError::from, |r| h2::Error::from(r).into()))))
         });
@@ -93,8 +96,8 @@ async fn send(
     }
 }
 
-/// Sends a part of a watch's response. If the client does not read while memory is short (`Stall`), it resets
-/// the stream, which drops all that is queued.
+/// Sends a part of a watch's response. A watch whose client does not read has to give way when memory is
+/// short, which `Stall` decides. The stream is then reset, which drops all that is queued.
 async fn send_events(
     stream: &mut SendStream<Bytes>,
     watch: &Account,

@@ -5,8 +5,8 @@
 //! HTTP/1 responses say `Connection: close`.
 //!
 //! Invariants:
-//! 1. The listener stays open until the process exits, for probes, `kvnode status` and clients that have no
-//!    other endpoint.
+//! 1. The listener stays open until the process exits, for health checks, `kvnode status` and clients that
+//!    have no other endpoint.
 //! 2. A node that has started draining also starts leaving, even if the client that asked for it disconnects.
 //! 3. Draining ends only if the core has given up leaving, and the process is not about to exit.
 
@@ -53,6 +53,8 @@ impl Drain {
         node.caller()
             .authorize_request(&Request::Leave)
             .map_err(|report| HandleError::Refused(Box::new(report)))?;
+        // The caller is authorized, so the rest runs with the node's own permissions, in a task (invariant
+        // 2).
         let (drain, node) = (self.clone(), node.on_behalf_of(Caller::default()));
         let leaving = tokio::spawn(async move {
             let _request = drain.0.requests.read().await;
@@ -69,6 +71,8 @@ impl Drain {
         self.run().await;
     }
 
+    /// Starts draining unless it has started, and waits up to `GRACE` from that start for the guarded
+    /// connections.
     async fn run(&self) {
         let mut started_at = Instant::now();
         self.0.started_at.send_modify(|at| started_at = *at.get_or_insert(started_at));
@@ -76,7 +80,8 @@ impl Drain {
         let _ = timeout_at(started_at + GRACE, self.0.connections.closed()).await;
     }
 
-    /// Keeps clients again if the core has given up leaving.
+    /// Ends the draining if the core has given up leaving. It does nothing while a request to leave is on its
+    /// way, and holds the lock so that none begins meanwhile.
     pub(crate) async fn end_if_staying(&self, node: &NodeHandle) {
         let Ok(_no_request) = self.0.requests.try_write() else { return };
         if matches!(node.request(Request::Status).await, Ok(Reply::Status(s)) if s.phase == Phase::Member) {

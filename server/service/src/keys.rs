@@ -75,6 +75,7 @@ impl Keys<'_> {
             .put_item(name, key, None, condition, ttl_s.map_or(Expiry::Never, Expiry::AfterSeconds))
             .await
         {
+            // A collection reports a missing key as an error, but the core refuses a plain key's change.
             Err(error) if error.diagnostic().code == errors::KEY_NOT_FOUND => {
                 Ok(Reply::Refused { refusal: ChangeRefusal::NotFound, version: 0, value: None })
             }
@@ -82,7 +83,7 @@ impl Keys<'_> {
         }
     }
 
-    /// Without a value, the key must exist and keeps its own.
+    /// Writes a key of the collection `name`. Without a value, the key must exist and keeps its value.
     async fn put_item(
         self,
         name: &Key,
@@ -92,6 +93,8 @@ impl Keys<'_> {
         expiry: Expiry,
     ) -> Result<Reply, ApiError> {
         let mut leases = TtlLeases::default();
+        // `None` keeps the key's lease, and `LeaseId::NONE` detaches it. Only a key that exists can keep its
+        // lease, and `Version(0)` requires an absent key.
         let lease = match expiry {
             Expiry::Keep if matches!(condition, Condition::Version(1..)) => None,
             Expiry::Keep | Expiry::Never => Some(LeaseId::NONE),
@@ -112,6 +115,9 @@ impl Keys<'_> {
         self.api.handle().request(Request::Change { key: key.clone(), change }).await.map_err(closed)
     }
 
+    /// Runs `op` in a transaction that compares the key's revision, and grants the new `leases` with it. If
+    /// the comparison fails, the transaction reads the key instead, for the refusal. A missing key has
+    /// version 0.
     async fn edit(
         self,
         name: &Key,

@@ -9,8 +9,9 @@
 //! Invariants:
 //! 1. A node is listed only after it has joined, and until its stop is requested.
 //! 2. There are at most `NODES_MAX` nodes, and only one addition or removal runs at a time.
-//! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes
-//!    cannot cost the ring a quorum.
+//! 3. A virtual node hands over its replicas before it stops, even if a client has asked to kill that node,
+//!    so removing virtual nodes cannot cost the ring a quorum. Only `kill`, which ends the process, does not
+//!    wait.
 
 use core::time::Duration;
 use dht::{Config, DhtNode};
@@ -39,6 +40,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for the response to be sent before the process stops.
 const RESPONSE_GRACE: Duration = Duration::from_millis(200);
+/// The capacity of a node's channels for requests and for events.
 const QUEUE_MAX: usize = 256;
 
 /// What all nodes of the process have in common.
@@ -123,6 +125,8 @@ impl VirtualNodes {
         (added, failed)
     }
 
+    /// Hands over and stops these nodes one by one, and returns those that existed. The caller holds
+    /// `changing`.
     async fn end_each(&self, names: Vec<String>) -> Vec<String> {
         let mut ended = Vec::new();
         for name in names {
@@ -270,12 +274,13 @@ impl VirtualNode {
                 Ok(Reply::Stopped(left)) if left.replicas == 0 || left.members_staying == 0 => {}
                 other => error!(node = %peers.me(), ?other, "a virtual node did not hand everything over"),
             }
+            // The node stops even if its last messages cannot be sent in time.
             let _ = peers.flushed(FLUSH_TIMEOUT).await;
         }
     }
 }
 
-/// Sets `joined` when the node has joined.
+/// Sets `joined` when the node has joined, and discards all its other events.
 async fn watch_for_join(mut events: mpsc::Receiver<Event>, joined: watch::Sender<bool>) {
     while let Some(event) = events.recv().await {
         if let Event::Joined { .. } = event {

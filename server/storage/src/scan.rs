@@ -1,8 +1,10 @@
 //! Reads the WAL, and tells a torn tail from damage.
 //!
+//! The WAL is a series of numbered files, the *segments*. After its header sector, a segment has one *frame*
+//! for each batch, and ends with a *seal*, a sector that says that the next segment continues it (`frame`).
+//!
 //! A *torn tail* is a last write that a power cut has interrupted. It was never acknowledged, so it may be
-//! dropped. Frames are written over zeros, so a torn one has a sector of zeros. `frame` describes frames and
-//! seals.
+//! dropped. Frames are written over zeros, so a torn one has a sector of zeros.
 //!
 //! Invariants:
 //! 1. A frame is written only after all earlier frames are synced. So a bad frame that another frame follows
@@ -41,12 +43,14 @@ pub enum Found {
     Batch {
         /// The batch.
         batch: WriteBatch,
-        /// Its position, as [`Wal::sync`](crate::Wal::sync) counts them.
+        /// The disk space up to its end, as [`Wal::sync`](crate::Wal::sync) counts it. Unlike
+        /// `Report::end_position`, it includes the unused space after the seals.
         end_position: u64,
         /// How much has been read.
         progress: Progress,
     },
-    /// Batches may be missing here. That the log starts too late is known, and reported, only at its end.
+    /// Batches may be missing here. Batches that are missing at the log's start are reported only at the end
+    /// of the scan, because the last batch says which are still needed.
     Damage(Damage),
 }
 
@@ -123,7 +127,7 @@ enum End {
 /// Gets what was found, and a way to name its place. An error ends the scan.
 type Visitor<'a> = dyn FnMut(Found, &dyn Fn() -> Location) -> Result<(), Error> + 'a;
 
-/// Decodes the two sections of a batch.
+/// Decodes the two sections of a batch: its records, and its snapshot chunks.
 pub(crate) type BatchDecoder = fn(Bytes, &[u8]) -> Result<DecodedBatch, DecodeError>;
 
 pub(crate) struct Scanner<'a> {
@@ -218,6 +222,7 @@ impl<'a> Scanner<'a> {
             self.finished_bytes = self.finished_bytes.saturating_add(bytes);
         }
         match end {
+            // A seal proves that another segment existed (invariant 2).
             End::Sealed => self.damage(last.saturating_add(1), 0, DamageKind::MissingFile)?,
             End::Open(offset) => self.state.offset = offset,
             End::Damaged => {}
@@ -302,6 +307,8 @@ impl<'a> Scanner<'a> {
             return self.damage(segment, offset, DamageKind::CorruptBatch);
         }
         let last = self.report.last_batch;
+        // Numbers rise by one. A batch that does not rise is skipped. One after a gap is read, and the gap is
+        // reported unless earlier damage explains it.
         if header.number <= last {
             return self.damage(segment, offset, DamageKind::MissingBatches);
         }

@@ -1,7 +1,8 @@
 //! Sends and receives a partition's history as part of a snapshot.
 //!
 //! Each rule's queue has two lists of consecutively numbered events: `spared` has the older ones that stayed
-//! when those of a few busy keys were discarded, and `events` has the rest (`history::queue`).
+//! when those of a few busy keys were discarded, and `events` has the rest (`history::queue`). Each list has
+//! an ID, which no other list of the partition has had.
 //!
 //! Events never change, so the sender streams each list from a cursor (`SentEvents`), while writes go on. The
 //! `Outline`, with the rules and the floors, follows at the end. For example, the receiver
@@ -16,7 +17,7 @@ use crate::record::Index;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The most bytes that the numbers of a queue encode to, and those of a gap.
+/// The most bytes that the integer fields of a queue encode to, and those of a gap.
 const QUEUE_BYTES: usize = 72;
 const GAP_BYTES: usize = 16;
 
@@ -68,13 +69,14 @@ impl EventRun {
         self.events.iter().map(Event::memory_bytes).sum()
     }
 
-    /// Sets `Event::placed`, which is not part of an event's encoding.
+    /// Sets `Event::placed`, which names an event's transaction and its places. It is sent beside the events,
+    /// because it is not part of their encoding.
     pub(crate) fn restore_places(&mut self, placed: &PlacedEntries) {
         self.events.iter_mut().for_each(|event| event.placed = placed.get(event.index));
     }
 }
 
-/// The progress of an outgoing snapshot. Both maps are keyed by the lists' numbers from [`Queue::lists`].
+/// The progress of an outgoing snapshot. Both maps are keyed by the lists' IDs from [`Queue::lists`].
 #[derive(Debug)]
 pub(crate) struct SentEvents {
     /// The number of the next event to send.
@@ -135,8 +137,8 @@ impl History {
         self.lists().map(|(id, list)| list.bytes_from(sent.next(id, list))).sum()
     }
 
-    /// Passes on unsent events with their list's number until `bytes_left` is used up. Returns whether all
-    /// are sent.
+    /// Passes unsent events to `send`, with their list's ID and their `Event::placed`, until `bytes_left` is
+    /// used up. Returns whether all are sent.
     pub(crate) fn send_events(
         &self,
         sent: &mut SentEvents,
@@ -167,7 +169,7 @@ impl History {
     }
 }
 
-/// The events that have arrived, by their list's number.
+/// The events that have arrived, by their list's ID.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingHistory {
     lists: BTreeMap<u64, Events>,
@@ -205,6 +207,7 @@ impl IncomingHistory {
                 let spared = self.take_list(spared_id, spared_bounds, garbage);
                 let events = self.take_list(events_id, events_bounds, garbage);
                 let queue = Queue { id, rule, floor, gaps, spared, events };
+                // `admits` requires that the rules are sorted, and that none covers the next.
                 self.is_broken |= !is_in_order(&queue) || !history.admits(&queue.rule);
                 history.queues.push(queue);
             }
@@ -215,7 +218,7 @@ impl IncomingHistory {
         if is_broken { None } else { Some(history) }
     }
 
-    /// The list with this number, without the events that the sender has discarded since it sent them.
+    /// The list with this ID, without the events that the sender has discarded since it sent them.
     fn take_list(&mut self, id: u64, (first, end): (u64, u64), garbage: &mut Garbage) -> Events {
         let mut list = self.lists.remove(&id).unwrap_or_default();
         list.discard_before(first, garbage);

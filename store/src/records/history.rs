@@ -1,7 +1,8 @@
 //! Adds to a partition's history (`crate::history`). The code that applies log entries calls `with_event` for
 //! a plain key, and `record_collection` for a collection.
 //!
-//! A `place` is the position of a rule's queue in the list of queues.
+//! A variable `place` is the position of a rule's queue in the list of queues. It is unrelated to `Places`
+//! and `placed`, which are a transaction's places in the glossary's sense.
 //!
 //! Invariants:
 //! 1. Every change that a client or a timer makes to a plain key passes through [`Records::with_event`].
@@ -51,11 +52,12 @@ impl Records {
         self.collections.history_bytes() + self.history.bytes()
     }
 
-    /// The oldest revision that the leader keeps when it compacts a collection: one that a snapshot reads, or
-    /// one that an event of a rule may name.
+    /// The oldest revision that the leader keeps when it compacts a collection: one that a client's snapshot
+    /// reads, or one that an event of a rule may name. `None` if nothing holds the compaction back.
     pub fn oldest_needed_revision(&self, name: &Key) -> Option<Index> {
         let queue = if is_of_clients(name) { self.history.queue(Scope::Collections, name) } else { None };
-        // The revisions of all collections of a partition come from one sequence.
+        // The revisions of all collections of a partition come from one sequence. So the queue's first event
+        // above this collection's floor is a lower bound, even if it belongs to another collection.
         let named = queue.and_then(|queue| queue.first_after(queue.floor_of(name).index));
         named.map(|event| event.version).into_iter().chain(self.oldest_cut_revision()).min()
     }
@@ -82,8 +84,8 @@ impl Records {
         !self.history.queues().is_empty() && self.history.place(Scope::Keys, key).is_some()
     }
 
-    /// What the events of the current entry record, which applies a transaction's writes of these keys.
-    /// `None` if none of them has a history.
+    /// What the events of the current entry share, if it applies the transaction `tx` to the `written` keys.
+    /// Watchers need it to put whole transactions together. `None` if none of the keys has a history.
     pub(super) fn placed_entry<'a>(
         &self,
         tx: TxId,

@@ -2,6 +2,9 @@
 //! but the backup does not. They are listed twice: for the *preview* that the user confirms, and to delete
 //! them.
 //!
+//! In the collection of Consul's API, a key has up to four *records*: the value under the key itself, and its
+//! flags, its lock and its lock delay under `KEY\0KIND` (`consul_keys::layout`).
+//!
 //! Invariants:
 //! 1. A key is deleted only if the preview has counted it, and only on the condition that it still has the
 //!    version that the preview saw.
@@ -124,7 +127,7 @@ async fn next_of_all(listings: &mut Vec<LiveKeys<'_>>) -> Result<Option<LiveKey>
     Ok(None)
 }
 
-/// The extra keys of one scope.
+/// The extra keys of one collection, or among the plain keys.
 pub(super) struct ExtraKeys<'a> {
     pub(super) client: &'a Client,
     pub(super) target: &'a ClientOptions,
@@ -132,7 +135,7 @@ pub(super) struct ExtraKeys<'a> {
     pub(super) collection: Option<&'a str>,
     pub(super) prefixes: &'a Prefixes,
     pub(super) is_consul: bool,
-    /// The backup's keys in the scope.
+    /// The backup's keys there.
     pub(super) saved: &'a KeyVersions,
 }
 
@@ -153,6 +156,7 @@ impl<'a> ExtraKeys<'a> {
         all
     }
 
+    /// The next key of the ring that the backup lacks.
     async fn next(&self, live: &mut Vec<LiveKeys<'_>>) -> Result<Option<LiveKey>, Diagnostic> {
         while let Some(key) = next_of_all(live).await? {
             if self.saved.get(&key.name).is_none() {
@@ -193,11 +197,13 @@ impl<'a> ExtraKeys<'a> {
         let (mut live, mut batch, mut bytes) = (self.list_all(), Vec::new(), 0);
         while let Some(key) = self.next(&mut live).await? {
             match planned.get(&key.name) {
+                // The preview has not planned to delete a key with a lease (invariant 2).
                 None if key.has_lease => counts.leased += 1,
                 Some(version) if version == key.version && !key.has_lease => {
                     bytes += key.name.len();
                     batch.push(key);
                 }
+                // The key was written or created after the preview (invariant 1).
                 Some(_) | None => counts.count_changed(&key.name),
             }
             if batch.len() >= keys_max || bytes >= KEY_BYTES_MAX {
@@ -208,6 +214,8 @@ impl<'a> ExtraKeys<'a> {
         self.delete_batch(batch, counts).await
     }
 
+    /// Deletes these keys. A key whose deletion was not confirmed is read: it counts as deleted if it is
+    /// gone, is tried again if it is unchanged, and otherwise stays.
     async fn delete_batch(&self, mut keys: Vec<LiveKey>, counts: &mut Counts) -> Result<(), Diagnostic> {
         for _ in 0..TRIES_MAX {
             if keys.is_empty() {
@@ -259,7 +267,9 @@ impl<'a> ExtraKeys<'a> {
         failure.map_or(Ok(unsure), |e| Err(diagnose(e)))
     }
 
-    /// Like [`ExtraKeys::delete_plain`]. Keys that are not UTF-8 need a revision of their own.
+    /// Like [`ExtraKeys::delete_plain`], for a collection. Keys that are not UTF-8 are deleted through etcd's
+    /// API, and so in a transaction of their own. A transaction returns no revision if it has conflicted or
+    /// has an unknown outcome.
     async fn delete_items(
         &self,
         name: &str,

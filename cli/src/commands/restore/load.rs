@@ -1,4 +1,6 @@
-//! Sends the blocks of a verified file to the ring, several at once and with retries.
+//! Sends the blocks of a backup file to the ring, several at once and with retries. An earlier pass has
+//! verified the file, and left its counts and its checksum in `Job::summary`. A *load* is the task that sends
+//! one block.
 
 use super::Job;
 use crate::backups::report;
@@ -23,7 +25,9 @@ const LOADING_BYTES_MAX: usize = 4 << 20;
 const ENTRY_BYTES_MIN: usize = LOADING_BYTES_MAX / backup::ENTRIES_MAX;
 
 impl Job<'_> {
-    /// Reads the file once more if it has TTL leases.
+    /// The TTL leases that have expired since the backup, whose keys are left out. A lease and its keys can
+    /// be in different blocks, so this takes a pass over the file. Under `TtlRule::Full`, TTLs restart and
+    /// none expires.
     fn expired_leases(&self) -> Result<ExpiredLeases, FileError> {
         let rule = self.flags.ttls.rule();
         if self.summary.ttl_leases == 0 || rule == TtlRule::Full {
@@ -49,6 +53,7 @@ impl Job<'_> {
         let (retry_lock, only) = (Arc::new(RwLock::new(())), only.map(|name| Key::new(name.as_bytes())));
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             bar.set_position(reader.offset());
+            // This sets the TTLs that the keys get in the ring, and takes out the expired keys.
             let (block, left_out) =
                 block.with_ttls(self.flags.ttls.rule(), &expired_leases).map_err(unreadable)?;
             let is_wanted =
@@ -56,7 +61,7 @@ impl Job<'_> {
             expired += ring::to_u64(left_out.into_iter().filter(is_wanted).count());
             let entries = block.entries().map_err(unreadable)?;
             if !entries.iter().any(is_wanted) {
-                // Lets the caller notice a signal.
+                // Skipping blocks awaits nothing else, so this lets the caller notice a signal.
                 tokio::task::yield_now().await;
                 continue;
             }

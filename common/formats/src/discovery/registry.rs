@@ -1,8 +1,13 @@
 //! The registry at one revision: its records, and the instances that they describe, by service name.
 //!
-//! A *node* here is Consul's word for a machine with services. The *owner* of a check is its instance, or its
-//! node if the check has no instance. A node's `Id` has an empty `local`. The *index* of a service is the
-//! revision of its last change, for which Consul's blocking queries wait.
+//! A *node* here is Consul's word for a machine with services, and `Machine` is a node with its own checks.
+//! The *owner* of a check is its instance, or its node if the check has no instance. A node's `Id` has an
+//! empty `local`. The *index* of a service is the revision of its last change, for which Consul's blocking
+//! queries wait.
+//!
+//! An instance has one of three origins. It was registered over HTTP. Or it is an *entry*: a key in the
+//! collection `services`, which exists only while the instance is healthy, and is not kept here. Or it is a
+//! *report*: the health that `kvnode register --keep-failing` records beside an entry.
 //!
 //! Invariants:
 //! 1. The instances depend only on the records, not on the order in which those were applied.
@@ -66,9 +71,9 @@ pub struct Registry {
     pub checks: Table<CheckRecord>,
     /// The TTL checks that have not expired.
     pub heartbeats: Table<Marker>,
-    /// The checks that the ring runs.
+    /// The definitions of the checks that the ring runs.
     pub probes: Table<ProbeRecord>,
-    /// The processes that run them.
+    /// The kvnode processes that run those checks, by peer address.
     pub runners: Table<Marker>,
     /// A revision since which `runners` has not changed.
     pub runners_changed_at: u64,
@@ -97,10 +102,12 @@ pub struct Registry {
     by_facet: RedBlackTreeMapSync<(Facet, (Origin, Id)), Arc<Instance>>,
     failing_machines: RedBlackTreeSetSync<String>,
     revision: u64,
+    /// The last change of any node, instance or check. `listed_at` leaves out the changes of checks.
     changed_at: u64,
     listed_at: u64,
     /// When each service has lost its last instance.
     removals: LastChanges,
+    /// The memory that is used and allowed: for reports in `report_space`, and for all other records here.
     space: Space,
     report_space: Space,
 }
@@ -198,6 +205,7 @@ impl Registry {
 
     /// The instances with a facet, in the order of their names.
     pub fn instances_with(&self, facet: &Facet) -> Vec<&Arc<Instance>> {
+        // The range starts at the lowest possible position.
         let rest = self.by_facet.range((facet.clone(), (Origin::Entry, Id::new("", "")))..);
         let mut found: Vec<_> = rest.take_while(|(key, _)| key.0 == *facet).map(|(_, i)| i).collect();
         found.sort_by_cached_key(|instance| instance.service().name.to_ascii_lowercase());
@@ -263,8 +271,9 @@ impl Registry {
         })
     }
 
-    /// Whether writing a record would take more space. A change of health does not count, because outputs are
-    /// bounded.
+    /// Whether writing a record may take more space. A new record does, and so does any write of the small
+    /// kinds. A change of health does not count, because outputs are bounded: the stored record is given the
+    /// new health, and must then equal the new one.
     pub fn grows_with(&self, key: &Key, value: &Value) -> bool {
         let keeps_size = |(kind, id)| match kind {
             Kind::Service => Some(record_bytes(key, value) <= self.services.get(&id)?.memory_bytes),
@@ -311,6 +320,7 @@ impl Registry {
         self.changed_at = self.revision;
         self.node_changes.note(&owner.node.to_ascii_lowercase(), self.revision);
         let services = self.services.clone();
+        // A change of a node affects all its instances, and that of an instance only itself.
         let of_node =
             services.of_node(&owner.node).take_while(|_| owner.local.is_empty()).map(|(_, service)| service);
         of_node.chain(services.get(owner)).for_each(|service| self.raise_index(&service.record.name));
@@ -395,8 +405,9 @@ impl Registry {
     }
 
     fn apply_report(&mut self, id: &Id, item: &CollectionItem) {
-        // Services are grouped without regard to case, but the permission to report `Web` must not reach
-        // `web`.
+        // A report's ID has the service's name as `node`, and the address as `local`. Services are grouped
+        // without regard to case, so an invalid name is ignored: the permission to report `Web` must not
+        // reach `web`.
         let (name, Ok(()), Ok(address)) = (&id.node, check_name(&id.node), id.local.parse()) else { return };
         self.reports.apply(id, item, &mut self.report_space);
         let key = format!("{name}/{}", id.local);
@@ -406,7 +417,7 @@ impl Registry {
         self.node_changes.note(&address.ip().to_string(), self.revision);
     }
 
-    /// Counts the records of an instance towards its service.
+    /// Counts the memory of an instance and its checks towards its service, in `instance_usage`.
     fn charge(&mut self, id: &Id) {
         let key = Kind::Service.key(id);
         let Some(service) = self.services.get(id) else { return self.instance_usage.set(&key, b"", 0) };

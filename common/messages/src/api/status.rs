@@ -21,7 +21,7 @@ pub struct RecoveryReport {
     pub unresponsive: usize,
     /// Partitions without a quorum.
     pub partitions: usize,
-    /// The share of the key space that those partitions cover, in parts per million.
+    /// The share of the hash ring that those partitions cover, in parts per million.
     pub share_ppm: u32,
     /// Partitions without a quorum of which no replica is left.
     pub partitions_lost: usize,
@@ -142,7 +142,8 @@ pub struct NodeStatus {
     pub ring: Option<RingId>,
     /// The number of replicas that each partition should have now.
     pub replication_factor: u8,
-    /// The key space, which keeps the replication factor with which the ring was created.
+    /// The positions of the hash ring. They depend on the replication factor with which the ring was created,
+    /// not on the current one.
     pub space: Space,
     /// The placement rule.
     pub placement_rule: PlacementRule,
@@ -210,7 +211,8 @@ pub struct ReplicaCounts {
     pub former: usize,
 }
 
-/// The members that a node's Chord tables point to.
+/// The members that a node knows for Chord routing: its *successors*, the next nodes on the hash ring, and
+/// its *fingers*, which are nodes at distances that double.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChordNeighbours {
     /// The length of a full successor list.
@@ -296,7 +298,7 @@ pub struct MemberView {
 pub struct PartitionView {
     /// The partition's id.
     pub partition: PartitionId,
-    /// The range of key offsets that it covers.
+    /// The range of hash values that it covers.
     pub extent: Extent,
     /// Its members in slot order, each with whether it is alive. If this node has no replica of the
     /// partition, this is the target placement.
@@ -308,10 +310,10 @@ pub struct PartitionView {
     pub has_equal_members: bool,
 }
 
-/// A key in one node's memory.
+/// A key in one node's memory, as a read of a range of the hash ring finds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScannedKey {
-    /// The position of this replica.
+    /// The position of this copy on the hash ring. Each slot has one for the key.
     pub position: Position,
     /// The key.
     pub key: Key,
@@ -328,12 +330,11 @@ pub struct ScannedKey {
 pub struct KeyLocation {
     /// The key's partition.
     pub partition: PartitionId,
-    /// The partition's position on the Chord ring.
+    /// The partition's position on the hash ring.
     pub position: Position,
     /// The slot of the partition's preferred leader.
     pub preferred_slot: Slot,
-    /// For each copy, the position under which a scan finds the key, and the node that holds it as far as
-    /// this node knows.
+    /// For each copy, its `ScannedKey::position`, and the node that holds it as far as this node knows.
     pub replicas: Vec<(Position, Option<NodeRef>)>,
     /// The longest usual round trip from this node to one of them.
     pub round_trip: Duration,

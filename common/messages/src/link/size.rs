@@ -1,4 +1,5 @@
-//! Sizes of messages, estimated without encoding them, for bounding queues.
+//! Sizes of messages, estimated without encoding them, for bounding queues. A message counts as `SMALL` plus
+//! its parts of variable length. The bare numbers are the rough bytes of one list element or entry header.
 
 use crate::Message;
 use crate::balance::BalanceMessage;
@@ -18,6 +19,7 @@ const SMALL: usize = 64;
 /// The approximate size of a message on the wire.
 #[allow(clippy::too_many_lines, reason = "it has one arm per message")]
 pub fn size_estimate(message: &Message) -> usize {
+    // The rough sizes of a member's gossiped entry, and of a node's id with its address.
     const MEMBER: usize = 300;
     const PEER: usize = 48;
     let value = |v: &Option<Value>| v.as_ref().map_or(0, |v| v.as_bytes().len());
@@ -87,6 +89,8 @@ pub fn size_estimate(message: &Message) -> usize {
                 | AttemptResult::LeadershipLost => 0,
             },
             Message::SnapshotChunk { chunk: part, .. } => part.wire_bytes(),
+            // These variants are no longer sent, and their content has no value, so this arm cannot be
+            // reached.
             Message::JoinAccepted(retired)
             | Message::JoinAcceptedAtLevel(retired)
             | Message::ListCollectionsReply(retired) => match *retired {},

@@ -1,8 +1,8 @@
 //! Commits with one joint entry, in place of both phases, if all partitions of the transaction share a log.
 //!
-//! The coordinator sends the whole transaction to the leader of the decision partition. The result is handled
-//! like that of a conclusion without locks. If the leader declines the commit, for example because the
-//! partitions no longer share a log, the same run goes on in two phases.
+//! The coordinator sends the whole transaction to the leader of the decision partition, the *decider*. The
+//! result is handled like that of a conclusion without locks. If the leader declines the commit, for example
+//! because the partitions no longer share a log, the same run goes on in two phases.
 //!
 //! Invariant: a run takes locks only if it has asked for no joint entry, or the decision partition has logged
 //! its refusal.
@@ -23,7 +23,9 @@ use store::transaction::once::OnceTicket;
 use store::{Action, CommandResult};
 
 impl Coordinator {
-    /// Whether the planned commit is within one shared log, and its leader can evaluate it.
+    /// Whether the planned commit is within one shared log, and its leader can evaluate it alone. Two phases
+    /// are needed if the coordinator has to compute the writes or there are none (`locks_decider`), and for a
+    /// commit with a collection, a repetition, and a large commit.
     pub(super) fn fits_joint_entry(&self) -> bool {
         self.call.shares_log
             && !self.call.locks_decider
@@ -49,6 +51,7 @@ impl Coordinator {
         let commit = JointCommit { ticket, participants: self.participants.iter().map(with_keys).collect() };
         let operation = GatewayOp::Execute(Action::ConcludeJointly(Arc::new(commit)));
         self.is_joint = true;
+        // The 0 is the index of this round's only operation.
         self.submit(Stage::Deciding, SmallVec::from([(0, self.decider, operation)]));
     }
 
@@ -67,9 +70,11 @@ impl Coordinator {
             // This is how the leader declines. It has logged that, so no joint entry can follow.
             self.begin_two_phases();
         } else if result == OperationResult::Rejected(Rejection::Locked) {
-            // The answer does not say which key it has waited for.
+            // The commit has waited too long for a key lock. The answer does not say for which, so all keys
+            // count.
             self.on_interrupted(self.log.entries.keys().cloned().collect());
         } else {
+            // Any other result means the same as for a conclusion.
             return self.on_decided(result);
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Runs operations on keys as one optimistic transaction: read, apply, commit, and again after a conflict.
+//! Runs operations on keys as one optimistic transaction: it reads their records into a draft, applies the
+//! operations to that, commits, and starts again after a conflict. A *tree* is all keys with a prefix.
 //!
 //! Invariant: only a commit that was certainly not applied is repeated. An unknown outcome is reported to the
 //! client.
@@ -23,7 +24,7 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pauses after conflicts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 /// After a conflict, a node's writers of one key take turns. Otherwise each commit would cost a failed
-/// attempt of all the others.
+/// attempt of all the others. Keys are hashed to these locks, so unrelated keys may share one.
 static TURNS: [Mutex<()>; 256] = [const { Mutex::const_new(()) }; 256];
 
 impl Keyspace<'_> {
@@ -43,6 +44,7 @@ impl Keyspace<'_> {
                 Err(error) if !error.is(errors::REVISION_COMPACTED) => return Err(error),
                 Ok(None) | Err(_) => {}
             }
+            // A turn lasts for one attempt, and is not held during the pause.
             drop(turn);
             reader.restart();
             if Instant::now() > deadline {

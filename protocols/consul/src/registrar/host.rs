@@ -1,5 +1,8 @@
 //! The records of a *host*, which is a machine that runs `kvnode agent`: its node record, and a TTL check of
 //! that node which only the agent's heartbeat keeps passing. The host is *dead* once that TTL has expired.
+//!
+//! A *node* here is Consul's: the name under which a host's services are registered. Its own record has the
+//! empty local ID. The functions add their writes to a `Plan`, which commits them together.
 
 use crate::registrar::plan::Plan;
 use crate::response::Error;
@@ -16,12 +19,15 @@ const REMOVE_AFTER_S: u64 = 72 * 3600;
 /// How long the heartbeats of an agent's process are refused after it has left.
 const LEFT_TTL_S: u64 = 120;
 
-/// An agent decides the health of any service on its host, and reads the definitions of their checks.
+/// Checks that the caller may act as an agent. An agent decides the health of any service on its host, so it
+/// must be allowed to write all services (`None`). It also reads the definitions of their checks.
 pub(crate) fn authorize(caller: &Caller) -> Result<(), Diagnostic> {
     authorize_write(caller, None)?;
     caller.authorize(Permission::Checks)
 }
 
+/// Handles an agent's heartbeat: writes its node record, and restarts the TTL of the host's check. Fails if a
+/// live host at another address has this name.
 pub(super) fn keep_alive(plan: &mut Plan<'_>, node: &str, new: &NodeRecord) -> Result<(), Error> {
     let (id, check) = (Id::new(node, ""), Id::new(node, HOST_CHECK));
     let old = plan.registry.nodes.get(&id).map(|stored| &stored.record);
@@ -36,6 +42,8 @@ pub(super) fn keep_alive(plan: &mut Plan<'_>, node: &str, new: &NodeRecord) -> R
         return Err(Error::from(report).with_status(StatusCode::CONFLICT));
     }
     plan.replace(Kind::Node, &id, old, new);
+    // A check that was registered under this ID before the node had an agent may have a *probe*, the
+    // definition by which a check is run. From now on, only heartbeats decide the check.
     plan.delete(Kind::Probe, &check);
     let health = CheckRecord {
         name: "Serf Health Status".to_owned(),
@@ -75,6 +83,7 @@ pub(super) fn refuse_if_left(plan: &mut Plan<'_>, process: &str) -> Result<(), E
 /// with their states from before. `None` if the host is not dead, or all its checks are critical.
 pub(crate) fn reset_checks<'r>(registry: &'r Registry, node: &str) -> Option<Plan<'r>> {
     registry.host_health(node).filter(|health| health.is_expired)?;
+    // These are the host's checks that have a probe, and are not critical yet.
     let mut ids =
         registry.probes.of_node(node).map(|(id, _)| id).filter(|id| registry.is_healthy(id)).peekable();
     ids.peek()?;

@@ -1,5 +1,6 @@
-//! The reads of one collection that make up one response of the dashboard, a *view*. They have the caller's
-//! permissions, and fall back to stale reads without a quorum.
+//! The reads of one collection that make up one response of the dashboard. They have the caller's
+//! permissions. If the request allows it, they fall back to stale reads of any age without a quorum.
+//! `Fallback` makes that choice, and records the greatest age for the response.
 
 use crate::fallback::Fallback;
 use auth::{Permission, Scope};
@@ -14,7 +15,7 @@ use service::error::{closed, collection_error};
 use store::collection::{CollectionItem, KeyRange, RangeQuery, RangeResult};
 use store::{Key, LeaseId};
 
-/// The size at which one read of a view ends.
+/// The size at which one read of keys ends.
 const READ_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
@@ -77,6 +78,7 @@ impl<'a> Reader<'a> {
             return Ok(view);
         }
         let view = self.api.catalog().read_stale(Duration::MAX).await?;
+        // The age `Duration::MAX` means that it is unknown.
         self.fallback.record(Some(view.age).filter(|age| *age < Duration::MAX));
         Ok(view)
     }
@@ -111,12 +113,14 @@ impl<'a> Reader<'a> {
         Ok(stale.value)
     }
 
+    /// A lease with its keys, for which the argument `true` asks.
     pub(super) async fn lease(&mut self, id: LeaseId) -> Result<LeaseState, ApiError> {
         Ok(match self.linearizable(self.api.collections().lease(&self.collection, id, true)).await? {
             Some((_, Some(lease))) => LeaseState::Live(lease),
             Some((_, None)) => LeaseState::Ended,
             None => {
-                // Later reads of this view need not wait for a quorum.
+                // This marks the response as stale without adding to its age, so that its later reads do not
+                // wait for a quorum.
                 self.fallback.record(Some(Duration::ZERO));
                 LeaseState::UnknownWithoutQuorum
             }

@@ -1,4 +1,5 @@
-//! The fuzz target: every decoder of this crate, on the same bytes.
+//! The fuzz target: every decoder of the Erlang interface, on the same bytes. A decoder may reject them, so
+//! most results are dropped.
 
 use crate::erlang::call::{Call, CallLimits};
 use crate::erlang::envelope::Envelope;
@@ -15,12 +16,14 @@ const LIMITS: CallLimits = CallLimits { inflated_bytes_max: 64 << 20, operations
 #[doc(hidden)]
 pub fn fuzz(account: &Account, bytes: &[u8]) {
     NameMessage::parse(bytes);
+    // The node's name and its creation number are arbitrary.
     let envelope = Envelope::parse(bytes, &LocalNode::new("node1@localhost", 4));
     if let Some((responder, offset)) = envelope.and_then(|envelope| envelope.call)
         && let Err(error) = Call::parse(account, &bytes[offset..], LIMITS)
     {
         responder.fail(&error);
     }
+    // Random bytes rarely name a function, so they get the name of the one that runs a transaction.
     let mut call = Writer::default();
     drop(Call::parse(account, &call.atom("api_txc").atom("req_list").raw(bytes).0, LIMITS));
     drop(call);

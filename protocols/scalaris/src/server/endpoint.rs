@@ -1,4 +1,8 @@
-//! Chooses how and where the JSON-RPC server handles a body that arrives on the fast path.
+//! Chooses how and where the JSON-RPC server handles a body that arrives on a connection's thread.
+//!
+//! A small body with one simple call becomes a request to the core. A small body whose calls are all *quick*
+//! enough for this thread runs their general handlers here. Any other body moves to another runtime. A *page*
+//! is a URL path with its own set of methods.
 
 use crate::api::executor::direct_outcome;
 use crate::api::latencies::unix_seconds;
@@ -55,6 +59,8 @@ impl Server {
             Some(_) | None => None,
         };
         let (this, account) = (self.for_call(account.clone(), caller.clone()), account.clone());
+        // `charge` counts the body as work, and `run_call` moves the call to a blocking thread once its work
+        // exceeds the given limit.
         JsonRpcDispatch::General(if let Some(calls) = quick_calls {
             let answer = Box::pin(async move {
                 offload::charge(bytes).await;
@@ -93,6 +99,8 @@ impl Server {
         if bytes <= INLINE_PARSE_BYTES_MAX {
             return Ok(self.render(replied));
         }
+        // `waiting` covers the stored value until its conversion begins. The JSON's size is then held
+        // instead.
         let (waiting, payer) = (account.reserve(Class::Responses, bytes)?, account.clone());
         let render = move || {
             drop(waiting);

@@ -1,4 +1,5 @@
-//! From protobuf to JSON text.
+//! Converts an encoded protobuf response to JSON text, by the rules of protobuf's "ProtoJSON Format". The
+//! message is not decoded first: each field of its descriptor is looked up in the encoding.
 
 use crate::text::{Pieces, Reserve, Text};
 use crate::transcoder::wire::{self, Content};
@@ -31,7 +32,8 @@ impl Transcoder {
         [before, after]: [&str; 2],
         reserve: Reserve<'_>,
     ) -> Result<Pieces, Diagnostic> {
-        // The message is reserved, and so are the trees into which `write_value` may decode its values.
+        // Memory is reserved for the message, and for the trees into which `write_value` may decode its
+        // values. A message that cannot be measured is not valid protobuf, and gets no reservation for trees.
         let tally = Schema::get().scan_type(kind.full_name(), &message).unwrap_or_default();
         reserve(message.len() + tally.decoded_bytes)?;
         Text::build(reserve, |text| {
@@ -57,6 +59,8 @@ impl Transcoder {
             let (field_kind, is_repeated) = (field.kind(), field.is_list() || field.is_map());
             let default = Content::default_of(&field_kind);
             let content = wire::last(message, field.number(), &field_kind)?;
+            // An optional field is written if it is set. Any other field is left out while it has its default
+            // value, unless the options ask for defaults. A repeated field's default is to have no element.
             let is_written = if field.supports_presence() {
                 content.is_some()
             } else {
@@ -73,6 +77,7 @@ impl Transcoder {
                 self.write_content(&field_kind, content.unwrap_or(default), text)?;
             }
         }
+        // The options can give a type of message further JSON members, which are computed from its encoding.
         let extension = self.options.extended_messages.iter().find(|(name, _)| *name == kind.full_name());
         for (name, json) in extension.map(|(_, members)| members(message)).unwrap_or_default() {
             write_name(name, text)?;
@@ -121,7 +126,8 @@ impl Transcoder {
     }
 }
 
-/// Writes a `kvnode.v1.Value`. Its stored form is read in place.
+/// Writes a `kvnode.v1.Value` as the JSON that it stands for. It holds either the store's encoding, which is
+/// read in place, or a tree of protobuf messages, which has to be decoded.
 fn write_value(message: &[u8], text: &mut Text<'_>) -> io::Result<()> {
     if let Some(Content::Delimited(stored)) = wire::last(message, ENCODED_VALUE, &Kind::Bytes)? {
         return formats::json::write(ValueRef::try_from_bytes(stored).map_err(io::Error::other)?, text);
@@ -130,6 +136,7 @@ fn write_value(message: &[u8], text: &mut Text<'_>) -> io::Result<()> {
     formats::json::write(ValueRef::from(&value), text)
 }
 
+/// Writes a varint or a field of fixed width. 64-bit integers are quoted, because a double cannot hold them.
 fn write_number(kind: &Kind, bits: u64, text: &mut Text<'_>) -> io::Result<()> {
     let low = u32::try_from(bits & u64::from(u32::MAX)).unwrap_or(0);
     let zigzag = (bits >> 1).cast_signed() ^ -(bits & 1).cast_signed();

@@ -56,7 +56,7 @@ pub(super) struct PeerConnection {
     pub(super) packet_bytes: usize,
     /// The largest packet size that passes, if the path drops full-size packets.
     pub(super) mtu_limit: Option<u16>,
-    /// Whether the peer has proved a token.
+    /// Whether the peer has proved in the handshake that it knows the token which authenticates nodes.
     pub(super) is_proved: bool,
 }
 
@@ -75,6 +75,7 @@ pub(super) async fn connect(
     mtu_limit: Option<u16>,
     report: &dyn Fn(AddressReport),
 ) -> Result<PeerConnection, PeerError> {
+    // The known limit is tried first, then full-size packets, and all sizes only if those are lost.
     if mtu_limit.is_some()
         && let Ok(connection) = attempt(addr, peers, expected, mtu_limit, report).await
     {
@@ -161,7 +162,8 @@ async fn socket(
     Ok((stream, round_trip))
 }
 
-/// Performs the TLS handshake if TLS is configured. During a migration to TLS, the peer may not support it.
+/// Performs the TLS handshake if TLS is configured. During a migration to TLS, the peer may not support it,
+/// and gets a new, plain connection if the settings allow that.
 async fn connect_tls(
     (tcp, round_trip): (TcpStream, Duration),
     addr: SocketAddr,
@@ -222,7 +224,8 @@ pub async fn report_loading(me: NodeRef, options: PeerOptions, addr: SocketAddr,
     }
 }
 
-/// Opens one connection with packets of at most `mtu_limit`, and performs the handshakes and the MTU probe.
+/// Opens one connection with packets of at most `mtu_limit`, and performs the handshakes and the MTU probe. A
+/// caller that needs no reports passes `drop` as `report`.
 async fn attempt(
     addr: SocketAddr,
     peers: &Peers,
@@ -244,10 +247,12 @@ async fn attempt(
     }
     let checked = check_welcome(&hello, &answer, addr, peers);
     let is_member = hello.ring.is_some() && answer.welcome.ring == hello.ring;
+    // `theirs` is the oldest and the newest protocol that the peer speaks.
     if is_member && matches!(checked, Err(PeerError::Version { theirs, .. }) if theirs.1 < PROTOCOL_MIN) {
         report(AddressReport::TooOld(sender));
     }
     let protocol = checked?;
+    // Without that proof, the peer needs a node's certificate, or a private or trusted address.
     if !answer.is_proved && !peers.admits(&stream, addr.ip()) {
         let problem = PeerError::Public { ip: addr.ip() };
         peers.record_mismatch(answer.welcome.ring, &problem);

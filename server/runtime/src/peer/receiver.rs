@@ -1,5 +1,9 @@
 //! The receiving side of an established connection: reassembles and decodes frames, and passes their messages
-//! on.
+//! to the core.
+//!
+//! A frame arrives in one piece, or in *fragments*, which interleave with other frames (`fragment`). A large
+//! frame needs a *permit*, its share of the node's memory, and the connection is not read until it has one. A
+//! large frame can take long to arrive, so the core is told of its progress and does not suspect the peer.
 
 use super::fragment::{CHANNELS, FragmentHeader};
 use super::frame_budget::FramePermit;
@@ -27,7 +31,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// A frame of which fragments are missing.
 struct PartialFrame {
     header: FragmentHeader,
+    /// The fragments so far. The sender may have compressed the frame before it split it.
     packed: Vec<u8>,
+    /// `None` if the frame is too small to need one.
     permit: Option<FramePermit>,
 }
 
@@ -124,6 +130,7 @@ impl Receiver<'_> {
         Ok(())
     }
 
+    /// Adds a fragment to the incomplete frame of its channel, and delivers that frame once it is complete.
     async fn on_fragment(&mut self, mut part: Bytes) -> Result<(), PeerWireError> {
         let header = FragmentHeader::take(&mut part, self.peers.options.frame_bytes_max)?;
         let mut frame = match self.channels[header.channel].take() {
@@ -161,11 +168,13 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    /// Adds the messages of a frame to the batch.
+    /// Adds the messages of a frame to the batch. `header` is that of its fragments, if it had any.
     async fn decode(&mut self, bytes: Bytes, header: Option<FragmentHeader>) -> Result<(), PeerWireError> {
         let size_bytes = header.map_or(bytes.len(), |header| header.frame_bytes);
         let decoded_bytes_max = self.peers.options.decoded_bytes_max;
         let has_checksum = self.has_checksums;
+        // A large write that this node has forwarded may come back in the leader's `Accept`. The decoder then
+        // shares that write's values instead of copying them.
         let forwarded = if is_large(size_bytes) { self.peers.forwarded.all() } else { Vec::new() };
         let decode = move || {
             let frame = if let Some(header) = header { header.unpack(bytes)? } else { bytes };
@@ -199,6 +208,8 @@ impl Receiver<'_> {
         }
         if !messages.is_empty() {
             (self.on_input)(PeerInput::Messages { from, ring, messages, traces, frame_bytes });
+            // Messages show that the peer is alive, so they postpone `report_progress`. They say nothing
+            // about an incomplete frame, whose reports must go on.
             if self.channels.iter().all(Option::is_none) {
                 self.reported_at = Instant::now();
             }

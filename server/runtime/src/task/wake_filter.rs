@@ -26,6 +26,8 @@ pub fn poll_when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> 
     let mut flag: Option<Arc<WakeFlag>> = None;
     poll_fn(move |context| {
         let task = context.waker();
+        // The future has not woken since its last poll, and the waker that it holds still leads to this task.
+        // So it is still pending, and will wake the task when that changes.
         if flag.as_ref().is_some_and(|b| !b.was_woken.load(Ordering::Acquire) && b.task.will_wake(task)) {
             return Poll::Pending;
         }

@@ -71,7 +71,8 @@ impl Drop for PinnedCut {
 }
 
 impl Api {
-    /// The header of a backup of the whole ring, whose instant has just been pinned.
+    /// The header of a backup of the whole ring, whose instant has just been pinned. `version_max` is the
+    /// highest version in the cut.
     pub(super) fn header(&self, status: &NodeStatus, version_max: u64, ring_records: Bytes) -> Header {
         Header {
             ring_records,
@@ -84,7 +85,8 @@ impl Api {
         }
     }
 
-    /// Pins the instant of a base, or of the delta from a position. The header is that of a full backup.
+    /// Pins the cut of a chain link: of the delta from the position `since`, or with `None` of a base. The
+    /// header is that of a full backup in both cases.
     ///
     /// The header has the ring's own records, such as users, which are not part of a cut. If they are the
     /// same before and after the cut, they were so at its instant. Otherwise the cut is taken again.
@@ -93,6 +95,7 @@ impl Api {
         since: Option<CutPosition>,
     ) -> Result<(PinnedCut, Header, ChainLinkCut), ApiError> {
         let status = self.node_status().await?;
+        // `false`: a chain link is never partial, so it fails if these records cannot be read.
         let mut before = self.ring_records_for_backup(false).await?;
         let mut cuts = 0;
         loop {

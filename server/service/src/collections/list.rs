@@ -1,7 +1,11 @@
 //! Paged key listing for callers that do not need the total count.
 //!
 //! A query's revision of 0 means the current one, and such a listing starts over if its revision is compacted
-//! meanwhile. A limit of 0 means none. Listings of several pages wait for the budget's slots (`slots`).
+//! meanwhile. A limit of 0 means none.
+//!
+//! A listing is put together from *pages*, each of which is one query to the collection's partition. One that
+//! has several pages, or is large, needs one of the *slots* by which the node limits expensive reads
+//! (`slots`).
 
 use super::range::{LARGE_BYTES, count_fitting, wire_bytes};
 use super::{ATTEMPTS_MAX, CollectionError, Collections, PAGE_BUDGET, RANGE_BYTES_MAX, page_of};
@@ -18,7 +22,7 @@ pub struct KeyListing {
     pub items: Vec<CollectionItem>,
     /// The number of keys read. This is the size of the whole range unless more keys follow.
     pub count: u64,
-    /// Whether more keys follow. A page that would be too large ends before the limit.
+    /// Whether more keys follow. A listing that would be too large ends before its limit.
     pub has_more: bool,
     /// The revision at which the keys were read.
     pub revision: u64,
@@ -42,6 +46,7 @@ impl Collections {
         }
     }
 
+    /// Pages only ascend, so this reads the range with its total count, and converts the result.
     async fn list_in_reverse(
         &self,
         collection: &Key,
@@ -54,10 +59,14 @@ impl Collections {
         Ok(KeyListing { items, count, has_more, revision })
     }
 
+    /// Reads pages at one revision until the range ends, or until the limit is exceeded. A listing with a
+    /// limit is cut short at `page_bytes_max`, since its caller expects to continue. One without fails if it
+    /// is too large.
     async fn list_once(&self, collection: &Key, mut next: RangeQuery) -> Result<KeyListing, CollectionError> {
         let limit =
             if next.limit == 0 || next.projection == Projection::Count { u64::MAX } else { next.limit };
         let page_bytes_max = (next.limit > 0).then(|| self.size_limits().page_bytes);
+        // The limit is applied here, to the pages together.
         next.limit = 0;
         let (mut listed, mut bytes, mut slot) = (KeyListing::default(), 0, None);
         let mut grant = self.account().grant(Class::Responses);
@@ -89,8 +98,8 @@ impl Collections {
             let Some(from) = page.next else { return Ok(listed) };
             scan = scan.or_else(|| self.try_enter(Work::Scan));
             if scan.is_none() {
-                // Any number of listings may wait for a slot, so this one drops its first page, and reads it
-                // again.
+                // No slot is free. Any number of listings may wait for one, so this listing holds no memory
+                // while it waits: it drops its first page, and reads that again afterwards.
                 (listed, bytes, next.revision) = (KeyListing::default(), 0, first_revision);
                 scan = Some(self.enter(Work::Scan, collection).await?);
                 continue;

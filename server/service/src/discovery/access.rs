@@ -1,5 +1,6 @@
-//! A user's permissions for the service `NAME` are those for the prefix `NAME/` in the collection `services`,
-//! wherever it is stored.
+//! The permissions for service discovery. A user may read or register the service `NAME` if it may read or
+//! write the prefix `NAME/`, in lower case, in the collection `services`. That also holds for a service that
+//! is stored in the registry instead.
 
 use super::view::View;
 use auth::denial::may_not;
@@ -20,13 +21,14 @@ pub fn authorize_read(caller: &Caller, name: Option<&str>) -> Result<(), Diagnos
     caller.authorize(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
 }
 
-/// Like [`authorize_read`], for leaving out what the caller may not see. That is no refusal for the audit
+/// Like [`authorize_read`], for leaving out what the caller may not see. It records no refusal in the audit
 /// log.
 pub fn may_read(caller: &Caller, name: Option<&str>) -> bool {
     caller.may(Permission::ReadIn(&Key::new(COLLECTION.as_bytes()), Scope::Range(&keys_of(name))))
 }
 
-/// Keys in `services` with a name that is not lowercase need the permission for exactly that spelling.
+/// The other checks use the lowercase name, but keys in `services` can have any case. If that collection has
+/// keys under exactly this spelling, the caller must be allowed to read those too.
 pub fn authorize_spelling(caller: &Caller, view: &View, name: &str) -> Result<(), Diagnostic> {
     if view.entries.service(name).is_none() {
         return Ok(());

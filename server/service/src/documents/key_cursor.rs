@@ -7,7 +7,7 @@
 //!
 //! A cursor never changes: a step leads to another one. For example, a poll at cursor A names 6 changed keys.
 //! The first step reads 4 of them, and leads to cursor B, with A's position and 2 *unread* keys. The second
-//! reads those, and leads to cursor C, which has the poll's position.
+//! reads those, and leads to cursor C, which has the poll's position. The keys of one step are a *batch*.
 //!
 //! Invariants:
 //! 1. A cursor's position moves only after the keys that changed up to there have been read.
@@ -103,7 +103,7 @@ pub(crate) struct KeyCursors {
 /// them.
 type CursorName = (Arc<[Key]>, u64);
 
-/// A progress that watchers share.
+/// A `Progress` that watchers share.
 #[derive(Debug)]
 pub(super) struct Cursor {
     all: Arc<KeyCursors>,
@@ -113,7 +113,8 @@ pub(super) struct Cursor {
     /// The most keys that the next step reads.
     reads_max: usize,
     next: Mutex<NextStep>,
-    /// The size of the steps through which earlier cursors keep this one.
+    /// The size of the chain of kept steps that leads to this cursor (`NextStep::kept`). It is 0 if the step
+    /// that has led here was not kept, so that a new chain begins.
     kept_bytes: usize,
     _memory: Grant,
 }
@@ -126,8 +127,8 @@ struct NextStep {
     kept: Option<Arc<Step>>,
 }
 
-/// The way from one cursor to the next. It has no outcome if it has failed. If its watcher goes away, another
-/// one takes it.
+/// The way from one cursor to the next. It holds `None` if the step has failed. If the watcher that is taking
+/// the step goes away, another one takes it.
 pub(super) type Step = OnceCell<Option<Outcome>>;
 
 /// What a step has found.
@@ -212,6 +213,8 @@ impl Cursor {
     pub(super) async fn advance(&self, api: &Api, last_read: u64) -> Result<Advance, ApiError> {
         let is_usable =
             |outcome: &Option<Outcome>| outcome.as_ref().is_some_and(|o| o.reads_began > last_read);
+        // Join the step that another watcher has begun, unless it has ended with an outcome that this watcher
+        // may not use (invariant 2).
         let mut step = {
             let mut next = self.next.lock();
             next.latest.upgrade().filter(|step| step.get().is_none_or(is_usable)).unwrap_or_else(|| {
@@ -234,6 +237,8 @@ impl Cursor {
             };
             let outcome = step.get_or_init(take).await.clone();
             if is_kept {
+                // The former step is dropped outside the lock, because it can take a chain of cursors with
+                // it.
                 let former = self.next.lock().kept.replace(Arc::clone(&step));
                 drop(former);
             }
@@ -266,6 +271,8 @@ impl Cursor {
         let fits = kept_bytes <= KEPT_BYTES_MAX;
         let (cursor, is_new) =
             KeyCursors::find_or_add(api, progress, reads_max, if fits { kept_bytes } else { 0 });
+        // Only a step to a new cursor may be kept. One to an existing cursor could close a cycle of
+        // references.
         Ok((Outcome { events: Arc::new(events), cursor, reads_began, reads_ended }, fits && is_new, busy))
     }
 }
@@ -299,6 +306,7 @@ impl Progress {
             ..KeyWatch::new(WatchSource::Latest, Arc::clone(&self.prefixes))
         };
         let changes = api.poll_keys(watch).await?;
+        // Keys are read by their text, so a name that is not UTF-8 is left out.
         let named =
             changes.events.into_iter().filter(|(_, event)| str::from_utf8(event.name.as_bytes()).is_ok());
         // A key can be in several reports, and its reads must not overlap.
@@ -345,12 +353,15 @@ impl Progress {
                 Err(error) => return Err(error),
             }
         }
+        // The next batch has one key on a busy node. Otherwise it doubles after a small batch that had all
+        // the keys that it was allowed, and shrinks in proportion after a large one.
         *reads_max = match bytes {
             _ if busy.is_some() => 1,
             ..BATCH_BYTES if events.states.len() == *reads_max => (*reads_max * 2).min(READS_MAX),
             ..BATCH_BYTES => *reads_max,
             _ => (*reads_max * BATCH_BYTES / bytes).max(1),
         };
+        // Small events get a place for their two shared encodings, each about as large as the events.
         if !offload::is_large(bytes)
             && let Ok(memory) = api.account().reserve(Class::Events, 2 * bytes)
         {

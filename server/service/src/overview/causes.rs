@@ -1,4 +1,5 @@
-//! Groups findings by cause, so that one fault is one entry.
+//! Groups findings by cause, so that the overview shows one fault once. For example, a lost member is listed
+//! with the under-replicated partitions as its consequence.
 //!
 //! Invariant: a finding whose cause is not reported stands alone, and a cause is as severe as its worst
 //! consequence.
@@ -34,7 +35,8 @@ pub struct Cause {
     pub consequences: Vec<String>,
 }
 
-/// One finding that names all missing members.
+/// One finding that names all missing members, or `None` if there are none. Only a durable member has to be
+/// removed by an operator.
 fn loss(missing: &[NodeRef], has_quorum: bool) -> Option<Finding> {
     let names = named(missing, |node| node.addr.to_string())?;
     let problem = match missing {
@@ -50,6 +52,8 @@ fn loss(missing: &[NodeRef], has_quorum: bool) -> Option<Finding> {
     Some(MemberLost.with(format!("{names} {problem}{removal}")))
 }
 
+/// The causes, worst first. `missing` are the members that the ring waits for. One finding about all of them
+/// replaces the separate findings of lost and of absent members.
 pub(super) fn group(mut findings: Vec<Finding>, missing: &[NodeRef]) -> Vec<Cause> {
     if let Some(loss) = loss(missing, findings.iter().all(|finding| finding.kind != NoQuorum)) {
         findings.retain(|finding| ![MemberLost, MemberAbsent].contains(&finding.kind));

@@ -16,12 +16,13 @@ use store::collection::{KeyRange, PageBudget};
 /// When a page that is not the last may end. Any page ends at about 1 MiB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fill {
-    /// When it has its limit and another entry follows, or after a second.
+    /// When it has its limit and another entry is known to follow, or after a second.
     #[default]
     Full,
-    /// When further keys would cost as much as the next page, or after a second.
+    /// At its limit, or after a second. A page of plain keys that has an entry also ends rather than asking
+    /// all partitions again, which would cost as much as the next page.
     Quick,
-    /// Like `Quick`, but never without a key, after which its client continues.
+    /// Like `Quick`, but never without a key, because its client continues after the page's last key.
     NotEmpty,
 }
 
@@ -32,13 +33,13 @@ pub struct ScanQuery {
     pub collection: Option<Key>,
     /// Only the keys with this prefix.
     pub prefix: String,
-    /// Only the keys that the listing has after this key and its folder.
+    /// Only the keys that come after this key and its folder, in the order of the scan.
     pub after: Option<String>,
-    /// Only the keys that the listing has before this key and its folder.
+    /// Only the keys that come before this key and its folder, in the order of the scan.
     pub before: Option<String>,
     /// Without a filter, every key matches.
     pub filter: Option<DocumentFilter>,
-    /// What ends the name of a folder, unless it is empty.
+    /// What ends the name of a folder. If it is empty, keys are not grouped into folders.
     pub delimiter: String,
     /// The field by which documents are ordered, instead of by their keys.
     pub order_by: Option<Selector>,
@@ -60,7 +61,7 @@ pub struct ScanQuery {
     pub fill: Fill,
     /// The `next` of the previous page.
     pub page: Option<PageToken>,
-    /// Set if a transaction lists plain keys.
+    /// Set if a transaction lists plain keys, or checks at its commit that they are unchanged.
     pub role: Option<ScanRole>,
 }
 
@@ -140,6 +141,8 @@ impl ScanQuery {
         let key = |text: &str| Key::new(text.as_bytes());
         let (space, at) = match (&self.collection, self.snapshot) {
             (Some(name), _) => {
+                // Consul's API keeps internal records beside its keys. A snapshot is not named here, because
+                // the caller converts it to the revision that the collection had then.
                 let hides_records = api.is_consul_collection(name);
                 (ScanSpace::Collection { name: name.clone(), revision: 0, hides_records }, At::Current)
             }

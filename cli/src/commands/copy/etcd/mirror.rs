@@ -1,4 +1,10 @@
-//! The steps of a copy from etcd: the first pass, applying changes, and the cut-over.
+//! The steps of a copy from etcd, the *source*, into a ring, the *destination*. The *first pass* copies the
+//! keys at one revision. The source's later changes are then applied from a watch. The *cut-over* ends the
+//! copy after the source's writers have stopped: it applies the last changes, compares both ends, and
+//! prepares the destination for the clients.
+//!
+//! `Destination` collects writes into batches. The bool of its `push` is true for a deletion, and false for a
+//! put.
 //!
 //! Invariant: *queue entries*, the keys by which locks and elections queue, are created one by one in their
 //! original order, because their create revisions decide who is next.
@@ -36,6 +42,7 @@ pub(super) struct Report {
     pub(super) removed: usize,
     /// Events that were applied after the first pass.
     pub(super) changed: usize,
+    /// Keys that the cut-over has found equal at both ends, and leases that it has handed over.
     pub(super) verified: usize,
     pub(super) leases: usize,
     /// The last revision of the source that was applied, and the destination's revision at the end.
@@ -80,6 +87,7 @@ impl Mirror {
         let leases = Leases::new(&source, &destination);
         let revision = source.revision().await?;
         if options.overwrites {
+            // An earlier run may have left leases, which must not expire during this one.
             leases.adopt().await?;
         } else {
             // Before anything is written, every key of the destination must equal the source's.
@@ -93,9 +101,11 @@ impl Mirror {
             }
         }
         let mut destination = Destination::open(destination, collection).await?;
+        // Clients must never see the revision fall when they move.
         destination.raise_above(revision).await?;
         // With the revision 0, no lease is revoked: the first pass has to delete its keys first.
         leases.sync(0).await?;
+        // The first pass reads at the revision after which this watch begins. It needs no previous values.
         let changes = Changes::after(&source, source.revision().await?, false);
         let mut mirror = Mirror { source, destination, leases, changes, options, report: Report::default() };
         mirror.first_pass().await?;
@@ -135,6 +145,8 @@ impl Mirror {
             match pair {
                 Pair::OnlyAtDestination(kv) => {
                     self.report.removed += 1;
+                    // The destination's revision is raised above each pushed one, but this one is not the
+                    // source's.
                     self.destination.push(KeyValue { mod_revision: 0, ..kv }, true).await?;
                     continue;
                 }
@@ -224,6 +236,7 @@ impl Mirror {
         Ok(is_expiry)
     }
 
+    /// Fails unless both ends have the same keys and leases, and no other writer has changed the destination.
     async fn verify(&mut self) -> Result<(), Diagnostic> {
         self.destination.check().await?;
         self.leases.verify().await?;
@@ -238,15 +251,18 @@ impl Mirror {
         Ok(())
     }
 
+    /// Ends the copy, and returns its report.
     pub(super) async fn cut_over(&mut self) -> Result<Report, Diagnostic> {
         self.drain().await?;
         self.verify().await?;
         // Leases go on expiring after their holders have stopped. Any other change shows that a writer is
-        // left.
+        // left. To tell them apart, the new watch includes previous values.
         self.changes = Changes::after(&self.source, self.applied(), true);
         self.report.is_settled = self.drain().await?;
         self.leases.sync(self.applied()).await?;
         self.report.source_revision = self.applied();
+        // After the seal, a client that resumes a watch at a revision of the source gets a compaction error.
+        // Each lease then gets its full TTL, so that its holder has time to move.
         self.report.revision = self.destination.seal(self.applied()).await?;
         self.report.leases = self.leases.hand_over().await?;
         Ok(self.report)

@@ -9,10 +9,11 @@ use errors::key_text;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+/// The labels by which a container chooses its network, or gives its address outright.
 pub(super) const NETWORK: &str = "kvnode.network";
 pub(super) const ADDRESS: &str = "kvnode.address";
 
-/// What is known about the engine's host.
+/// What is known about the machine on which the Docker engine runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
     /// The whole ring runs on it.
@@ -35,7 +36,8 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// The networks of a container, if [`Site::address`] has to know which of them are overlays.
+    /// The networks of a container, if [`Site::address`] has to know which of them are overlays. It does not
+    /// if a setting or a label has made the choice, or if there is only one network and no other host.
     pub(super) fn networks_to_classify<'a>(&self, container: &'a Container) -> Vec<&'a str> {
         let networks = Vec::from_iter(container.addresses().into_keys());
         let is_chosen = self.network.is_some()
@@ -43,8 +45,9 @@ impl Site {
         if is_chosen || networks.len() < 2 && self.host == Host::Alone { Vec::new() } else { networks }
     }
 
-    /// The address in the named network, else in the only overlay network, else the host's, else that in the
-    /// only network.
+    /// The container's address in the named network, or else in its only overlay network. Failing that, it is
+    /// the port that the container has published on the host, unless the whole ring runs here. The last
+    /// resort is the address in its only network, which is refused if clients are known to be on other hosts.
     pub(super) fn address(
         &self,
         container: &Container,
@@ -86,6 +89,7 @@ impl Site {
     }
 }
 
+/// The one remaining address. `network` is the chosen network, for the error.
 fn only(addresses: &BTreeMap<&str, IpAddr>, network: Option<&str>, port: u16) -> Result<SocketAddr, String> {
     match (&Vec::from_iter(addresses.values())[..], network) {
         ([ip], _) => Ok(SocketAddr::new(**ip, port)),

@@ -1,4 +1,5 @@
-//! The functions that inspect or manage the process and its ring.
+//! Parses the calls of Scalaris' Erlang API that inspect or manage the process and its ring. Scalaris calls a
+//! process a *VM*, and the nodes of a VM are the process's main node and its virtual nodes.
 
 use super::{natural, text};
 use crate::api::executor::check_length;
@@ -22,6 +23,7 @@ pub(crate) enum AdminCall {
     Monitor(MonitorCall),
     RingSize,
     CheckRing,
+    /// Reads the plain keys between two positions on the hash ring.
     RangeRead {
         from: Position,
         to: Position,
@@ -31,10 +33,11 @@ pub(crate) enum AdminCall {
 }
 
 impl AdminCall {
-    /// What the caller must be permitted to do.
+    /// What the caller must be permitted to do, or `None` if any caller may make the call.
     pub(crate) fn permission(&self) -> Option<Permission<'static>> {
         Some(match self {
             AdminCall::Sum(_) => return None,
+            // Any key can hash into the range. The empty prefix stands for all plain keys.
             AdminCall::RangeRead { .. } => Permission::Read(&[]),
             AdminCall::Vm(call) => call.permission(),
             AdminCall::Stop => VmCall::ShutdownVm.permission(),
@@ -80,6 +83,7 @@ pub(super) fn parse(
         }
         ("scalaris", "process", [words]) if is_stop(*words) => AdminCall::Stop,
         ("lists", "sum", [numbers]) => {
+            // The 0 allows no compressed values.
             let mut decoder = Decoder::new(account.clone(), 0);
             AdminCall::Sum(each(*numbers, length_max, |number| decoder.value(number))?)
         }

@@ -31,6 +31,7 @@ const PASSING: [&errors::Code; 5] = [
     errors::NODE_NOT_READY,
     errors::BACKUP_INTERRUPTED,
 ];
+/// A listing that blocks for this long counts as failed.
 const STUCK_AFTER: Duration = Duration::from_mins(1);
 
 /// What a starting node knows about the backups in its destination.
@@ -69,8 +70,10 @@ impl FormerBackups {
         let Some(settings) = &api.info.settings.backup else { return };
         let (destination, mut worker) = (&settings.location, Worker::new(STUCK_AFTER));
         let (mut found, mut has_warned) = (self, false);
+        // The ring stays closed until a listing succeeds, however long that takes (see the invariant).
         while found == FormerBackups::Unknown {
             let listed = has_backups(&mut worker, destination).await;
+            // An operator may have opened the ring, or begun a restore, in the meantime.
             if !api.is_closed_and_empty().await {
                 return;
             }
@@ -125,7 +128,8 @@ impl Api {
         }
     }
 
-    /// Does what `kvnode open` does.
+    /// Does what `kvnode open` does: a restore that loads nothing. Versions start from the clock, as in any
+    /// new ring, so that none of a former ring is issued again.
     async fn open_without_data(&self) -> Result<(), ApiError> {
         let first_version =
             store::first_version::VersionScale::Short.version_at(telemetry::moment::Moment::now().unix_ms());

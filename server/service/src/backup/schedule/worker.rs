@@ -1,5 +1,9 @@
 //! The thread that uses the destination, and the reader through which it gets a backup's bytes.
 //!
+//! An access to a destination can block forever, for example on a dead network mount. So the work runs on a
+//! thread of its own, and shares a `Supervision` with the task that waits for it. The work calls
+//! `Supervision::step` to show that it advances, and fails at that call once the task has cancelled it.
+//!
 //! Invariant: a [`Worker`] has at most one thread, even if a file system blocks that thread forever.
 
 use crate::backup::stream::BackupStream;
@@ -16,13 +20,14 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// It is longer than any timeout of a request.
+/// Longer than the timeout of any request to a destination, so that a slow request fails by itself first.
 const STUCK_AFTER: Duration = Duration::from_mins(6);
 
 /// Runs one piece of work at a time.
 #[derive(Debug)]
 pub(in crate::backup) struct Worker {
-    /// It has a strong reference for as long as the last thread runs, even if that was abandoned.
+    /// The last thread's `Supervision`. It is alive for as long as that thread runs, even if it was
+    /// abandoned.
     running: Weak<Supervision>,
     /// A thread that takes no step for this long is abandoned.
     stuck_after: Duration,
@@ -64,6 +69,7 @@ impl Worker {
         self.running = Arc::downgrade(&supervision);
         let started = std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
             let result = work(&supervision);
+            // The caller may start more work as soon as it has the result, so `running` must be free by then.
             drop(supervision);
             _ = sender.send(result);
         });
@@ -79,6 +85,7 @@ impl Worker {
             match timeout(self.stuck_after, &mut ended).await {
                 Ok(Ok(result)) => return result,
                 Err(_) if guard.0.has_advanced() => {}
+                // The thread has ended without a result, or has taken no step for a whole period.
                 Ok(Err(_)) | Err(_) => return Err(stuck),
             }
         }

@@ -2,7 +2,11 @@
 //!
 //! A *point* here is one restorable state: a full backup, or a chain up to one of its deltas. A destination
 //! can hold the points of several rings. Rings that have continued each other's data form a *line*, in which
-//! each serves for a *tenure* (`destination::line`).
+//! each serves for a *tenure* (`destination::line`). A running ring also rewrites its *sign of life*, a small
+//! file with the time and its newest link, even if it has nothing to save.
+//!
+//! Anyone who can write to the destination could add a file for a retired key. So a point's last link gets a
+//! *check of its origin*: it must not be encrypted for a retired key after an earlier one had a newer key.
 
 use super::now_ms;
 use crate::Api;
@@ -46,8 +50,8 @@ pub(super) struct Choice {
     pub(super) line: Option<RingId>,
     /// The one with this name, whatever the other fields say.
     pub(super) file: Option<String>,
-    /// Whether a successor counts at once. Otherwise `line` is left only when that ring has been silent for a
-    /// while.
+    /// Whether a ring that has succeeded `line` is followed at once. Otherwise the standby waits until `line`
+    /// has been silent for a while.
     pub(super) is_urgent: bool,
 }
 
@@ -120,6 +124,8 @@ impl Source {
         Ok(Source {
             storage: destination::open(&settings.location, &config::environment()?)?.into(),
             keys: BackupKeys::parse(&texts)?,
+            // The first `trusted` keys are not retired. `true` says that no user has named the files, so with
+            // a secret they must be encrypted.
             decryption: Decryption::new(&texts, trusted, true)?,
         })
     }
@@ -128,18 +134,20 @@ impl Source {
         self.storage.location().file(name)
     }
 
-    /// Finds the point that a standby is to reach.
+    /// Finds the point that a standby is to reach, and notes a newer ring or a fork.
     pub(super) fn list(&self, choice: &Choice) -> Result<Newest, Diagnostic> {
         if let Some(file) = &choice.file {
             return self.named(file);
         }
         let (mut points, listing) = Points::for_restore(&*self.storage, choice.ring.or(choice.line), None)?;
         let lines = listing.lines();
+        // Only one ring's points are listed so far. If it has a successor, those of all rings are needed.
         if choice.ring.is_none() && choice.line.is_some_and(|ring| lines.successor(ring).is_some()) {
             (points, _) = Points::for_restore(&*self.storage, None, None)?;
         }
         let all = followed(&points);
         let last = self.select(choice, &lines, &all)?;
+        // A later tenure has begun with data that is not here, and has saved nothing yet.
         let later = lines.continued_elsewhere(last, points.all());
         if let Some(later) = later.filter(|later| choice.ring.is_none_or(|ring| ring == later.ring)) {
             return Err(Diagnostic::new(
@@ -152,6 +160,7 @@ impl Source {
                 "wait for its first full backup",
             ));
         }
+        // A newer point is worth reporting if it is of another line, or of a rival in this one.
         let related = lines.related(last.ring);
         let newer = all.iter().filter(|point| point.time_s > last.time_s && point.ring != last.ring);
         let newer =
@@ -195,7 +204,9 @@ impl Source {
             !lines.has_ended(lines.tenure_of(point))
                 && sign.is_none_or(|sign| age(&sign) < silence_max(&sign))
         };
-        // If a ring that seemed replaced has gone on after all, the standby may have left it for a test ring.
+        // Among several heads, the one whose tenure began first is the original. So `present` loses its
+        // preference if it is a later head: the standby may have moved to a test ring when the original only
+        // seemed replaced.
         let is_oldest = |point: &&StoredBackup| {
             heads.iter().all(|other| lines.tenure_of(other).since_ms >= lines.tenure_of(point).since_ms)
         };
@@ -234,6 +245,7 @@ impl Source {
         }
     }
 
+    /// The point with this name, among those of all rings.
     fn named(&self, file: &str) -> Result<Newest, Diagnostic> {
         let (storage, listing) = (&*self.storage, Listing::read(&*self.storage, None)?);
         let points =
@@ -315,6 +327,7 @@ impl Source {
         }))
     }
 
+    /// Reads these files to their ends, and checks their checksums.
     pub(super) fn verify(&self, names: &[String], supervision: &Supervision) -> Result<(), Diagnostic> {
         let transfer = Transfer { storage: &*self.storage, keys: &self.keys, supervision };
         names.iter().try_for_each(|name| transfer.verify_stored(name).map(drop))
