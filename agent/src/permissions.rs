@@ -31,6 +31,7 @@ const REFRESH_WAIT: Duration = Duration::from_millis(250);
 
 struct Seen {
     permissions: ServicePermissions,
+    /// When a node last answered, or when a request last began to refresh the permissions.
     asked_at: Instant,
     used_at: Instant,
     _memory: Grant,
@@ -68,6 +69,7 @@ impl Permissions {
         self.seen.lock().get(authorization).map(|seen| seen.permissions.clone())
     }
 
+    /// Remembers a caller's permissions. Without the memory for them, the caller is forgotten.
     pub(crate) fn insert(&self, authorization: String, permissions: ServicePermissions) {
         let bounds = permissions.ranges.iter().flat_map(|range| range.until.iter().chain([&range.key]));
         let texts = permissions.read.iter().chain(&permissions.write).chain(bounds).chain([&authorization]);
@@ -84,7 +86,8 @@ impl Permissions {
         }
     }
 
-    /// Reads a caller's permissions from a node into the cache. `None` if no usable response came.
+    /// Reads a caller's permissions from a node into the cache. `None` if no usable response came. An error
+    /// other than 403 leaves the cache as it is (invariant 2).
     async fn ask(&self, authorization: &str) -> Option<()> {
         let request = question(authorization)?;
         let response = self.forwarder.forward(request, &Account::of_node(&self.budget)).await.ok()?;
@@ -145,6 +148,8 @@ impl Permissions {
 
     /// The caller with these credentials, if a node has accepted them.
     pub(crate) async fn caller(self: &Arc<Self>, authorization: &str) -> Option<Caller> {
+        // `None` for an unknown caller, who has to wait for a node. Otherwise it says whether this request is
+        // to refresh the permissions. Setting `asked_at` keeps concurrent requests from asking too.
         let is_due = self.seen.lock().get_mut(authorization).map(|seen| {
             seen.used_at = Instant::now();
             let is_due = seen.asked_at.elapsed() >= AGE_MAX;

@@ -1,9 +1,10 @@
 //! Keeps the values of flags such as `--secret` out of the process list, which every user of the machine can
 //! read.
 //!
-//! The program replaces itself with a copy that has placeholders for those values, and finds them in a
-//! variable. Only the process's own user can read that. Overwriting the arguments instead would hide them
-//! from `--local` and `healthcheck` too.
+//! The program replaces itself with a copy that has placeholders for those values, and finds them in an
+//! environment variable, which only the process's own user can read. Simply overwriting the arguments would
+//! lose the values for `--local` and `healthcheck`, which read the settings of a running node from its
+//! process.
 //!
 //! Invariant: [`restored`] returns exactly the arguments that the program was started with, so a flag keeps
 //! its precedence.
@@ -58,9 +59,11 @@ pub(super) fn of_this_process() -> Vec<OsString> {
     let Some((shown, values)) = hidden(&args) else {
         return restored(&args, std::env::var(VARIABLE).ok().as_deref());
     };
-    // With `platform::this_program`, `ps` and `killall` would know the process as `exe`.
+    // This avoids `platform::this_program`, which is `/proc/self/exe`: `ps` and `killall` would then know the
+    // process as `exe`.
     if let (Ok(program), Some((name, rest))) = (std::env::current_exe(), shown.split_first()) {
-        // It returns only if the program's file has just been removed, which is no reason to stop.
+        // `exec` returns only if the program's file has just been removed. The process then goes on with the
+        // secret visible.
         let _ = Command::new(program).arg0(name).args(rest).env(VARIABLE, values).exec();
     }
     args

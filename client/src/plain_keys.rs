@@ -106,6 +106,7 @@ impl Client {
     pub async fn describe(&self, key: &str) -> Result<Option<Description>, Error> {
         let request = &v1::GetRequest { key: key.to_owned(), stale: None, omit_value: false };
         let call = |channel: Channel| channel.unary::<v1::DescribeResponse>(DESCRIBE, request);
+        // `true` marks a read, which is safe to retry.
         match self.run(Target::Leader(key), true, call).await {
             Ok((answer, node)) => Description::of(answer, &node.address).map(Some),
             Err(Error::NotFound(_)) => Ok(None),

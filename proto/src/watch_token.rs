@@ -1,9 +1,12 @@
 //! The position of a watch of every change, as the token that clients store.
 //!
 //! Clients can divide a watch among them, each following one `Share` of the partitions. A token has a
-//! cursor for each partition of its share, so that tokens can be split and merged. Its checksum also covers
-//! the watched prefixes. The token of a watch of whole transactions has another format, in which an
-//! [`Assembly`] follows the cursors.
+//! *cursor*, which is a log index, for each partition of its share, so that tokens can be split and merged.
+//! Its checksum also covers the watched prefixes.
+//!
+//! A watch of whole transactions delivers some log entries *ahead* of its cursors. Its [`Assembly`] lists
+//! them. Its token has another format, in which the position is followed by slots for those entries, the
+//! number of slots, and one byte for `is_consistent`.
 //!
 //! A token is large, so a response may carry only *patches*: the bytes that differ from the previous token.
 //!
@@ -38,6 +41,7 @@ struct Token {
     first: u32,
     /// For each partition of the share, its index plus one, or 0 if the listing of its keys has not begun.
     cursors: Vec<u64>,
+    /// For some partitions, the work that a full response has interrupted, such as a listing.
     progress: BTreeMap<PartitionId, Progress>,
     /// Only the token of a watch of whole transactions has one.
     assembly: Option<Assembly>,

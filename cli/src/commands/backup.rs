@@ -115,6 +115,8 @@ enum BackupCommand {
 }
 
 impl Backup {
+    /// Checks the flags, and runs the command. The first argument of `block_on` says whether to use all
+    /// cores.
     pub(super) fn run(self, target: &ClientOptions, format: Format) -> Result<Exit, Diagnostic> {
         if self.what.is_some()
             && (self.now || self.take_over || self.encrypt || self.unencrypted || self.partial)
@@ -136,6 +138,7 @@ impl Backup {
                 return print(&list::run(&destination, &choice, format)?, format);
             }
             (None, Some(BackupCommand::Verify { file, choice })) => {
+                // The backup is read only once (`false`).
                 let source = file::source(&file, &choice, target, false)?;
                 let name = file::name(&source.path);
                 let summary =
@@ -218,6 +221,7 @@ async fn to_destination(
         });
         match saved {
             Ok(saved) => break saved,
+            // Another attempt is pointless after a signal, or while a node confirms an outage.
             Err(report) if stop.is_terminated() || outage::is_cause_of(&report, target).await => {
                 return Err(report);
             }
@@ -228,6 +232,7 @@ async fn to_destination(
     Ok(finish(&client, Path::new(&path), &summary, &format!("saved {path}")).await)
 }
 
+/// Saves to a local file, with retries, and then deletes older backups as `--keep` says.
 async fn to_file(
     source: &Source<'_>,
     extent: Extent<'_>,
@@ -272,6 +277,7 @@ async fn to_file(
     Ok(output)
 }
 
+/// One attempt: downloads into a temporary file, which `commit` verifies and puts in place.
 async fn save(
     client: &Client,
     extent: Extent<'_>,
@@ -321,6 +327,7 @@ async fn finish(client: &Client, path: &Path, summary: &Summary, headline: &str)
         output.notes.push(format!("the backup is good, but the ring's metric does not show it: {e}"));
     }
     let mut missing = Missing::of_backup(summary.header.as_ref());
+    // For a partial backup, the output names the collections that have no leader and are not in it.
     missing.find_collections(client).await;
     missing.collections.retain(|name| !summary.collections.contains_key(&Key::new(name.as_bytes())));
     missing.report(&mut output);

@@ -1,8 +1,8 @@
 //! `restore`, `open` and `raise-revision`.
 //!
 //! A backup of a whole ring goes into an empty ring (`ring`), and one collection into a serving ring
-//! (`collection`). A *snapshot* here is a file of `etcdctl snapshot save`, which has no header and can take
-//! either way.
+//! (`collection`). A *snapshot* here is a file of `etcdctl snapshot save`, which has no header and can be
+//! restored in either way. A *rehearsal* restores into a private node on this machine instead.
 //!
 //! Invariants:
 //! 1. The ring is not changed before the whole file is verified.
@@ -126,6 +126,7 @@ impl Restore {
             let job = Job { flags: &self, file, summary, client: target.connect().await?, target, format };
             return print(&job.restore(selected.as_deref()).await?, format);
         }
+        // `end` completes when the private node stops, with `Ok` if a signal has stopped it.
         let (node, mut end) = Rehearsal::start(serve, target, &summary)?;
         let rehearse = async {
             let job = Job {
@@ -158,10 +159,13 @@ impl Restore {
         target: &ClientOptions,
         format: Format,
     ) -> Result<(BackupSource, Summary, Option<String>), Diagnostic> {
+        // `true` asks for a source that can be read again, for the load.
         let source = file::source(&self.file, &self.choice, target, true)?;
         self.file.clone_from(&source.path);
         let header = file::header(&source).map_err(|e| self.unreadable(&e))?;
         partial::check_whole(header.as_ref(), self.partial).map_err(|e| self.unreadable(&e))?;
+        // `only` is set if the file is a backup of one collection, and `selected` if one collection is to be
+        // restored. A snapshot has neither.
         let only = header.as_ref().and_then(|header| header.collection.as_deref());
         let selected = header.as_ref().and(self.collection.as_deref().or(only));
         if header.is_none() && self.new_name.is_some() {
@@ -180,11 +184,13 @@ impl Restore {
             None => file::verify(&source, self.etcd_collection(), format),
         };
         let summary = summary.map_err(|e| self.unreadable(&e))?;
+        // The backup of just this collection may be empty. In any other file, no entries mean a wrong name.
         if let Some(name) = selected.filter(|_| selected != only && summary.counts.total() == 0) {
             return Err(self.not_in_backup(name, only));
         }
         let has_users = selected.is_none() && summary.ring_records(auth::ring_users::PREFIX.as_bytes()) > 0;
         let selected = selected.map(str::to_owned);
+        // Users are restored by default, except from an unencrypted file that the user has named.
         self.with_users |= has_users && (self.rehearse || !source.is_plain_file()) && !self.without_users;
         Ok((source, summary, selected))
     }
@@ -252,7 +258,7 @@ impl Job<'_> {
         }
     }
 
-    /// A version above all that the source can have issued, also since the backup.
+    /// A version above all that the backup's ring or etcd can have issued, also since the backup.
     fn version_above_source(&self) -> u64 {
         let floor = self.summary.version_max.max(self.flags.above.unwrap_or(0));
         match self.summary.header {

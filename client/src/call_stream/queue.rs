@@ -1,7 +1,9 @@
 //! The calls of one stream, from when they are made until they have an answer.
 //!
 //! Calls are numbered from 0, and are appended to the last unsent message. The body of the HTTP/2 request
-//! takes those messages once the stream is open, and each answer names the number of its call.
+//! takes those messages once the stream is *open*, which is when the node's response has begun. Each answer
+//! names the number of its call. A call that is *handed back* has not run, so its caller can send it another
+//! way.
 
 use super::Encode;
 use bytes::Bytes;
@@ -57,7 +59,8 @@ pub(super) fn unanswered(cause: &str) -> Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The response has not begun. Only writes are queued, and only with `writes_wait`.
+    /// The response has not begun. With `writes_wait`, writes are queued until it does. Other calls are
+    /// refused.
     Opening { writes_wait: bool },
     /// The response has begun, so calls are sent.
     Open,
@@ -187,8 +190,8 @@ impl Queue {
         })
     }
 
-    /// Ready if there is something to send, or nothing more will come. It then says whether further calls are
-    /// likely to follow.
+    /// Ready if there is something to send, or nothing more will come. `true` says that further calls are
+    /// likely to follow, so the body yields first to let them share the message.
     pub(super) fn poll_ready(&self, context: &Context<'_>) -> Poll<bool> {
         let state = &mut *self.state.lock();
         let is_ready = if state.unsent.is_empty() { state.is_closed } else { state.phase == Phase::Open };
@@ -210,7 +213,7 @@ impl Queue {
         Some(bytes.into())
     }
 
-    /// The response has begun.
+    /// The response has begun. `is_direct` says that the node has confirmed that no proxy is in between.
     pub(super) fn set_open(&self, is_direct: bool) {
         self.update(|state| {
             state.phase = Phase::Open;
@@ -249,6 +252,7 @@ impl Queue {
 
     /// Ends all calls, because no more results will come.
     pub(super) fn fail(&self, cause: &str) {
+        // Only the unsent calls are handed back. The sent ones may have been applied.
         self.close_from(u64::MAX, &Answer::NotTaken);
         let callers = self.update(|state| core::mem::take(&mut state.waiting));
         if !callers.is_empty() {

@@ -83,6 +83,8 @@ impl Watch {
         self.next
     }
 
+    /// Opens a stream from `next` on, and checks invariant 2. The stream's first message has no events, but
+    /// the ring's ID and the revision after which the events begin.
     async fn connect(&mut self) -> Result<(), Error> {
         let Collection { client, name, hedge_delay } = &self.collection;
         let request = &v1::WatchRequest {
@@ -97,7 +99,7 @@ impl Watch {
         };
         let opened = Stream::open(client, Target::Leader(name), *hedge_delay, call).await;
         let (first, stream) = opened.map_err(|e| match e.detail() {
-            // The ring accepted this position before.
+            // The ring has accepted this position before, so its revision has gone back.
             Some(refusal) if refusal.code == errors::REVISION_FUTURE.code && self.reached > 0 => {
                 history_gone(
                     &refusal.endpoint,
@@ -145,6 +147,7 @@ impl Watch {
             if self.stream.is_none() {
                 self.connect().await?;
             }
+            // `None` means that the stream has ended, and another is to be opened.
             let Some((message, node)) = Stream::next(&mut self.stream, &self.collection.client).await? else {
                 continue;
             };
@@ -160,6 +163,7 @@ impl Watch {
             // The stream's next response would skip this revision.
             let events = events.inspect_err(|_| self.stream = None)?;
             self.next = self.next.max(message.revision + 1);
+            // A message without events only reports progress.
             if is_new && !events.is_empty() {
                 self.reached = message.revision;
                 return Ok(

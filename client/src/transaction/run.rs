@@ -1,7 +1,11 @@
 //! One run of a transaction: its plain keys, its collection and its guards.
 //!
 //! A run is *mixed* if it uses both plain keys and a collection. A transaction that is a list of operations,
-//! not a closure, *stages* them: it leaves them to the commit.
+//! not a closure, *stages* them: it leaves them to the commit. *Items* are the keys of the collection.
+//!
+//! A closure may fail only because its reads were inconsistent. So its error is *validated*: it is returned
+//! if the reads held at one instant, and is otherwise replaced by a conflict. `Failure::Run` may lead to
+//! another run, while `Failure::Transaction` is final.
 //!
 //! Invariants:
 //! 1. An operation that would add a second collection sends nothing, and the run can no longer commit.
@@ -101,6 +105,7 @@ impl Run {
         ))
     }
 
+    /// Notes which kind of keys an operation uses. Fails if it does not fit into this transaction.
     fn admit(&mut self, operation: &Operation) -> Result<(), Error> {
         match (&operation.collection, &operation.lease) {
             (None, None) => self.uses_plain_keys = true,
@@ -223,6 +228,7 @@ impl Run {
                 "hold kv.collection(name).lease_by_id(id)",
             )));
         }
+        // The closure's writes of plain keys that no call has carried yet.
         let unsent = self.plain.take_for_commit().await.map_err(Failure::Run)?;
         let has_writes = self.has_writes();
         let only_reads_one_kind = !has_writes && self.staged.is_empty() && !self.is_mixed();
@@ -238,8 +244,9 @@ impl Run {
         let collection = self.items.as_ref().map(|part| CollectionDraft {
             collection: &part.collection,
             guards: &self.guards,
-            // The commit only checks the guards. A lock or lease that was held before the reads and still is,
-            // was also held at their revision.
+            // For a run that has only read the collection, the commit checks just the guards. A lock or lease
+            // that was held before the reads and still is, was also held at their revision. Otherwise it gets
+            // the reads and, with `false`, the writes too.
             items: if only_reads_one_kind { Vec::new() } else { part.to_commit(false) },
         });
         let draft = Draft {
@@ -306,7 +313,8 @@ impl Run {
     /// What the next run should fetch.
     pub(super) fn into_expected(self) -> Expected {
         let commit_bytes = self.has_writes().then_some(self.turn.commit_bytes);
-        // One state of the plain keys would not spare a mixed run its commit, so that reserves them instead.
+        // With `together`, the next run reads all plain keys from one state, and so may end without a commit.
+        // A mixed run always needs one, so it reserves the keys instead.
         let together = !self.is_mixed() && (self.has_failed || !self.plain.has_writes());
         let items = self.items.map_or(self.expected_items, |part| part.into_expected(commit_bytes));
         Expected { plain: self.plain.into_prefetch(together), items }

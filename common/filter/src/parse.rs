@@ -133,6 +133,7 @@ impl<'a> Parser<'a> {
         taken
     }
 
+    /// Consumes `symbol` if it comes next, and returns whether it did. `keyword` does so for a whole word.
     fn symbol(&mut self, symbol: &str) -> bool {
         let is_next = self.rest().starts_with(symbol);
         self.at += if is_next { symbol.len() } else { 0 };
@@ -217,12 +218,14 @@ impl<'a> Parser<'a> {
         let test = field_type.adapt(test).or_else(|problem| fail(offset, format!("{selector} {problem}")))?;
         Ok(match place {
             Place::Direct => signed(Node::Comparison(selector, test)),
+            // The path starts with a list, and the comparison has to hold for one of its elements.
             Place::InElements => {
                 let (list, rest) = selector.0.split_at(1);
                 let comparison = signed(Node::Comparison(Selector(rest.to_vec()), test));
                 Node::Any(Selector(list.to_vec()), Box::new(comparison))
             }
-            // The result is a constant: an empty `And` always holds, and an empty `Or` never does.
+            // The documents omit this field because it is always empty, 0 or false. So the result is a
+            // constant: an empty `And` always holds, and an empty `Or` never does.
             Place::Omitted if test.holds(&field_type.zero()) => signed(Node::And(Vec::new())),
             Place::Omitted => signed(Node::Or(Vec::new())),
         })
@@ -295,6 +298,8 @@ impl<'a> Parser<'a> {
         Pattern::compile(&text, &mut self.patterns).or_else(|problem| fail(offset, problem))
     }
 
+    /// Parses one side of a comparison, both as a value and, if possible, as a field. For example, `"/a/b"`
+    /// is a string or the field `a.b`. `what` names the expected thing for errors.
     fn operand(&mut self, what: &str) -> Parsed<Operand> {
         let (rest, offset) = (self.rest(), self.at);
         if rest.starts_with(starts_name) || rest.starts_with('[') {
@@ -305,6 +310,7 @@ impl<'a> Parser<'a> {
                 }
                 "null" => Scalar::Null,
                 word @ ("true" | "false") => Scalar::Bool(word == "true"),
+                // A word with brackets can only be a field, and is never unquoted text.
                 word if word.contains('[') && what != "a field" => {
                     return fail(offset, format!("expected {what}"));
                 }

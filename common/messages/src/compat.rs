@@ -149,7 +149,8 @@ impl Protocol {
 pub struct Level(u32);
 
 impl Level {
-    /// The level of release 0.7. A stored ring below it has no layout, and is scattered.
+    /// The level of release 0.7. A stored ring below it has no layout, and places its replicas by
+    /// `PlacementRule::Scattered`.
     pub const L5: Level = Level(5);
     /// The level of release 0.8, at which a ring stays until its grants are converted.
     pub const L6: Level = Level(6);
@@ -179,7 +180,8 @@ impl Level {
         self.includes(capability.level())
     }
 
-    /// Whether a node that serves in a ring at this level may propose a command.
+    /// Whether a node that serves in a ring at this level may propose a command. The commands of `OLDEST` are
+    /// allowed even at a lower level, because the node serves only once all members support them.
     #[inline]
     pub fn allows(self, command: &impl LevelMin) -> bool {
         self.and(Level::OLDEST).includes(command.level_min())

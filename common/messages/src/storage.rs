@@ -137,7 +137,7 @@ pub struct NodeRecord {
 pub struct RingRecord {
     /// The ring's identity and parameters.
     pub info: RingInfo,
-    /// This node's position.
+    /// This node's position on the hash ring.
     pub position: Position,
     /// The nodes that created the ring's initial replicas, with their positions at bootstrap.
     pub founders: Vec<(Position, NodeRef)>,
@@ -163,6 +163,6 @@ pub struct RingRecord {
 pub struct WalSpace {
     /// Whether only its preallocated space is left.
     pub is_exhausted: bool,
-    /// The position up to which the WAL can grow before it is exhausted. `None` sets no limit.
+    /// The offset in bytes up to which the WAL can grow before it is exhausted. `None` sets no limit.
     pub position_max: Option<u64>,
 }

@@ -99,8 +99,9 @@ impl Upgrade {
 /// with a release that lacks the level.
 fn obstacles(ctx: &Context, target: Level) -> Obstacles {
     if target == Level::OLDEST {
-        // The level wait has asked the members. One that has since come within reach of only a relay may lack
-        // the ring's token.
+        // Every member supports this level, as the level wait has already checked. But a member that is now
+        // reachable only through a relay may lack the token with which peers authenticate. All others would
+        // refuse it at this level, so it counts as silent.
         let live = ctx.members.in_ring().map(|m| m.node);
         let silent = live.filter(|n| ctx.members.relay_to(n.id).is_some()).collect();
         return Obstacles { old: Vec::new(), silent };

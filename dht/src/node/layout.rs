@@ -36,9 +36,8 @@ pub(super) enum LayoutStep {
     Writing(Box<LayoutReport>),
 }
 
-/// How the replicas of one node change on the way to a placement.
+/// How many replicas one node has now, and how many it would gain and lose on the way to a placement.
 #[derive(Clone, Copy, Debug, Default)]
-/// How many replicas it has now, and how many it would gain and lose.
 struct Moves {
     held: u64,
     gained: u64,

@@ -106,7 +106,8 @@ impl NodeProcess {
         if let Some(at) = restart.join_at {
             settings.join = vec![at.into()];
         }
-        // `--create` holds only for the first start, or the node could create a second ring.
+        // `--create` holds only for the first start, or the node could create a second ring. For the same
+        // reason, it now creates none while a node at a join address may be in one.
         (settings.create, settings.core.waits_for_seeds) = (false, true);
         Ok(RunOutcome::Restart(Box::new(self.setup)))
     }
@@ -159,6 +160,7 @@ impl NodeProcess {
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
         let (was_joined, is_durable) = (*self.joined.borrow(), self.node.id.is_durable());
         let (status, round_trip) = tokio::join!(self.status(), self.round_trip());
+        // Whether this is a memory-only node with no other member to hand over to.
         let is_last = self.dir.is_none()
             && status.as_ref().is_some_and(|s| s.members_alive <= 1 && s.members_lost == 0);
         let what = match (is_durable, is_last) {
@@ -180,6 +182,8 @@ impl NodeProcess {
             tokio::pin!(stopped);
             tokio::select! {
                 left = &mut stopped => left,
+                // If all other members stop too, this closes the node to clients, so that the ring's last
+                // backup has every acknowledged write.
                 () = api.close_when_last() => stopped.await,
             }
         };
@@ -187,6 +191,7 @@ impl NodeProcess {
         // A memory-only node may hold last copies, which only a second signal or a kill takes from it.
         let limit = if is_durable { stop_timeout.saturating_add(LATE_EXIT) } else { Duration::MAX };
         let leaving = async {
+            // The virtual nodes leave at the same time, but only the main node's outcome is reported.
             let first = timeout(limit, hand_over);
             let others = timeout(limit, virtual_nodes.leave_all());
             tokio::join!(first, others).0
@@ -252,6 +257,8 @@ impl NodeProcess {
         Ok(exit.number())
     }
 
+    /// Writes the members file for the last time, with whether the node has left every partition with a
+    /// quorum.
     async fn finish_members_file(&self, left: &StopOutcome) {
         if let (Some(file), Ok(Ok(Reply::Stopped(left)))) = (&self.setup.members_file, left) {
             // The file stays as it is if the disk hangs, which only makes the next start more careful.

@@ -1,5 +1,8 @@
 //! Reconfiguration: learners, the conditions for proposing a new membership, and switching to it.
 //!
+//! A follower's `up_to` is the last index that it has accepted under this leader's ballot, or 0 before its
+//! first vote. A replica has a `mirror` while its partition is joined to a shared log.
+//!
 //! Invariants:
 //! 1. Every proposed member is a current member, or a learner that has a snapshot and for which the log is
 //!    retained from that snapshot on.
@@ -158,6 +161,7 @@ impl<C: Payload> Replica<C> {
         is_responsive: impl Fn(NodeId) -> bool,
     ) -> Result<Index, ReconfigError> {
         let Role::Leader(l) = &self.role else { return Err(ReconfigError::NotLeading) };
+        // A leader serves from when its first entry is decided until it has proposed a reconfiguration.
         if l.is_sealed || l.first_index > self.chosen || next.is_empty() {
             return Err(ReconfigError::NotLeading);
         }
@@ -176,8 +180,8 @@ impl<C: Payload> Replica<C> {
                 return Err(ReconfigError::LearnerNotReady(n.id));
             }
         }
-        // Both memberships need a quorum of healthy members (invariant 2). And a member that responds is not
-        // dropped while one of the next members is silent.
+        // The change is refused if either membership lacks a quorum of healthy members (invariant 2), or if
+        // it drops a member that responds while one of the next members is silent.
         let is_healthy = |id: NodeId| is_reachable(id) && self.is_caught_up(id);
         let stay = next.iter().filter(|n| self.members.contains(n.id) && is_healthy(n.id)).count();
         let is_first_added = current.len() == 1 && next.len() == 2 && stay == 1;
@@ -225,7 +229,8 @@ impl<C: Payload> Replica<C> {
                     self.role = Role::Incumbent;
                 }
             }
-            // The leader announces the decision now, because it no longer acts in the old membership.
+            // The leader announces the decision now, by an empty `Accept` in the old membership, because it
+            // sends no further ones there.
             for f in &l.followers {
                 let (ballot, check_id) = (l.ballot, 0);
                 let accept = PaxosBody::Accept {
@@ -239,6 +244,7 @@ impl<C: Payload> Replica<C> {
                 out.messages.push((f.node, crate::PaxosMessage { membership: before.index, body: accept }));
             }
         }
+        // Each learner is sent the entries after its snapshot, as if it had asked for them.
         for new in std::mem::take(&mut self.learners) {
             if self.members.contains(new.node.id) {
                 self.on_catch_up_request(new.node, index, new.index, out);

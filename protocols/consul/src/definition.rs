@@ -1,6 +1,7 @@
 //! Decodes the definitions of services, checks and nodes from the JSON bodies of registrations.
 //!
 //! A *member* is here a field of a JSON object. A *probe* is the part of a check that says how to run it.
+//! `Agent` describes the sender of the request, which has a `process` only if it is a `kvnode agent`.
 //!
 //! Invariant: a member that a Consul agent would act on is either honoured or refused.
 
@@ -229,6 +230,7 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
             .collect::<Decoded<_>>()?,
         meta,
         tagged_addresses: entries(members, "TaggedAddresses")?.map(tagged).collect::<Decoded<_>>()?,
+        // Go's clients send two zeros if the weights are not set.
         weights: members.object("Weights")?.map(weights).transpose()?.filter(|weights| *weights != (0, 0)),
         tag_override: members.flag("EnableTagOverride")?,
     };
@@ -238,6 +240,7 @@ fn service(members: Members<'_>, name_member: &str) -> Decoded<(String, ServiceR
     Ok((required(members, &["ID", name_member])?, record))
 }
 
+/// The name, the number, and whether it is the service's default port.
 fn named_port(json: &Json) -> Decoded<(String, u16, bool)> {
     let members = Members::of(json, "an element of Ports")?;
     Ok((members.text("Name")?.to_owned(), short(members, "Port")?, members.flag("Default")?))
@@ -305,9 +308,11 @@ fn managed_check(members: Members<'_>, id: String, base: CheckRecord, agent: &Ag
             .to_owned(),
         status: status(members)?.unwrap_or_default(),
         ttl_s: ttl.map(seconds),
+        // Leases count whole seconds, so `registrar::short_ttl` enforces a shorter TTL.
         short_ttl_ms: ttl
             .filter(|ttl| ttl.as_secs() == 0 && agent.process.is_some())
             .map(|ttl| ttl.subsec_millis()),
+        // A client can only lower the limit, and 0 means that it has set none.
         output_bytes_max: usize::try_from(members.number("OutputMaxSize")?)
             .ok()
             .filter(|bytes| (1..OUTPUT_BYTES_MAX).contains(bytes)),
@@ -435,6 +440,7 @@ fn text_map(members: Members<'_>, name: &str) -> Decoded<BTreeMap<String, String
     entries(members, name)?.map(|(key, value)| Ok((key.clone(), text(value, name)?))).collect()
 }
 
+/// A number of 16 bits, such as a port or a weight.
 fn short(members: Members<'_>, name: &str) -> Decoded<u16> {
     u16::try_from(members.number(name)?).map_err(|_| malformed(format!("{name} is above 65535")))
 }

@@ -61,6 +61,8 @@ impl Chunks {
 }
 
 impl Etcd {
+    /// Reads the first chunk before it returns, so that an error there fails the call itself. A task reads
+    /// the rest. In a filter on revisions, `(0, 0)` means no bounds.
     pub(super) async fn stream_range(&self, r: &RangeRequest) -> Result<ChunkStream, Status> {
         let range = request::range(r)?;
         if range.order != RangeOrder::default() {
@@ -81,6 +83,7 @@ impl Etcd {
         if let Some(revision) = chunks.revision
             && !r.serializable
         {
+            // A linearizable read shows that this node can reach the key space's leader.
             self.leadership.heard(revision);
         }
         if !chunks.pages.is_over() {

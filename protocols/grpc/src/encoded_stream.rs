@@ -58,8 +58,8 @@ pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body
     response
 }
 
-/// Runs a watch in a task of its own, which holds `waiter`. `send` passes on its messages, and returns why it
-/// has ended.
+/// Runs a watch in a task of its own, which holds `waiter`, the memory for the stream itself. `send` passes
+/// on the watch's messages, and returns why it has ended.
 pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
     api: &GrpcApi,
     waiter: Grant,
@@ -83,8 +83,9 @@ pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
     response(stream)
 }
 
-/// Waits a while for the memory of a response. Watchers that wake together each encode their own copy of an
-/// event, so they take turns. The grant is empty if the memory has not come, and `encode` then tries again.
+/// Waits a while for the memory of a response, unless that is large. Watchers that wake together each encode
+/// their own copy of an event, so they take turns. The grant is empty if the memory has not come, and
+/// `encode` then tries again.
 pub(crate) async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
     let (mut grant, mut pauses) = (account.grant(Class::Responses), 0..MEMORY_PAUSES_MAX);
     while grant.resize(bytes).is_err() && !offload::is_large(bytes) && pauses.next().is_some() {
@@ -93,7 +94,8 @@ pub(crate) async fn wait_for_memory(account: &Account, bytes: usize) -> Grant {
     grant
 }
 
-/// Encodes events of about `bytes`, whose values become trees of `tree_bytes`.
+/// Encodes events of about `bytes`. `tree_bytes` is the further memory that their lists and objects take as
+/// protobuf messages, until those are encoded. Afterwards the grant covers only the encoded message.
 pub(crate) async fn encode<E: Send + 'static, M: prost::Message + 'static>(
     account: &Account,
     mut grant: Grant,

@@ -1,7 +1,8 @@
 //! The limits that every request passes before it is decoded.
 //!
-//! A long request is scanned for its counts, because decoding it could take much memory. A short one is
-//! checked only after decoding, and gets the same error.
+//! A long request is scanned for its *counts*, which are its operations and the items that it removes from a
+//! list, because decoding it could take much memory. A short one is checked only after decoding, and gets the
+//! same error.
 
 use core::time::Duration;
 use errors::Diagnostic;
@@ -39,13 +40,14 @@ pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(),
 }
 
 /// Checks the counts in the request of the method at `path`, and returns the memory that decoding it takes.
+/// That is 0 for a short request.
 pub(crate) fn check_counts(path: &str, message: &[u8], operations_max: usize) -> Result<usize, Status> {
     if message.len() < SCANNED_BYTES_MIN {
         return Ok(0);
     }
     let tally = Schema::get().scan(path, message).map_err(|e| malformed(&e))?;
-    // The operation that carries an item log does not count. Only the decoded request shows whether it has
-    // one.
+    // In `Execute`, one operation may only carry the transaction log of a collection, and does not count.
+    // Only the decoded request shows whether it has one, so one operation too many passes here.
     if path != EXECUTE || tally.operations > operations_max + 1 {
         check_operations(path, tally.operations, operations_max)?;
     }
@@ -80,7 +82,7 @@ pub(crate) fn request_check(api: &Api) -> RequestCheck {
     RequestCheck::new(move |path, message| admit(&account, path, message, operations_max))
 }
 
-/// Checks the counts, and holds the decoded size.
+/// Checks the counts, and takes the memory for the decoded request from the call's account.
 pub fn admit(account: &Account, path: &str, message: &[u8], operations_max: usize) -> Result<(), Status> {
     account
         .hold(Class::Requests, check_counts(path, message, operations_max)?)

@@ -1,5 +1,8 @@
 //! How a chain begins, and how each delta is tied to the link before it.
 //!
+//! The base has the number 0. The *ring's records* are its users, roles and index definitions. A delta's
+//! header holds them only if they have changed, and `ring_records_number` names the link that has them.
+//!
 //! Invariant: the header and the SHA-256 of a chain's last link are enough to continue the chain.
 
 use crate::{ChainLink, DELTAS_MAX, Header, Summary};

@@ -1,5 +1,8 @@
-//! One attempt of an optimistic transaction: checks the lock delays, applies the operations to a draft, and
-//! commits it.
+//! One attempt of an optimistic transaction of Consul's API: checks the lock delays, applies the operations
+//! to a draft, and commits it, with comparisons that the records are still as they were read.
+//!
+//! A *lock delay* is the time after a session's end in which its keys cannot be locked (`lock_delay`). A
+//! draft has one *slot* for each key, and a refusal names the position of its operation.
 
 use crate::backend::Backend;
 use crate::commit;
@@ -33,6 +36,7 @@ pub async fn run<B: Backend>(
         Ok(outputs) => outputs,
         refused => return Ok(Attempted::Done(refused)),
     };
+    // A draft that changes nothing needs no commit.
     let Some(txn) = commit::transaction(&draft, revision) else { return Ok(Attempted::Done(Ok(outputs))) };
     if draft.slots.len() > COMPARED_KEYS_MAX {
         return Ok(Attempted::TooManyKeys(draft.slots.len()));

@@ -17,7 +17,8 @@ use std::io::Read;
 const FILE_BYTES_MAX: u64 = 2 << 20;
 const BATCH_BYTES_MAX: u64 = 16 << 20;
 const BATCH_FILES_MAX: usize = 256;
-/// So much stays for the next pass over the chain.
+/// A chain is read several times, for example to verify and then to load it. This much stays for those
+/// passes.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 
 /// The files of one chain that were downloaded, by name.
@@ -28,6 +29,7 @@ pub struct ReadAhead {
     kept_bytes: usize,
     /// The part of the last batch for which `kept` had no room.
     passing: BTreeMap<String, Bytes>,
+    /// The link that was asked for last, which shows the direction of the pass.
     last_index: Option<usize>,
 }
 
@@ -80,6 +82,7 @@ impl ReadAhead {
     }
 }
 
+/// The size of a link that is to be read ahead. `None` if it is large, or its size is unknown.
 fn small_size(link: &StoredChainLink) -> Option<u64> {
     link.bytes.filter(|bytes| *bytes <= FILE_BYTES_MAX)
 }

@@ -1,4 +1,5 @@
-//! The client identity that the transport layer has established.
+//! What a connection shows about its client before any request: its certificate, and whether its address is
+//! *public*, which means neither private nor trusted. A client at a public address needs a credential.
 
 use auth::AccessControl;
 use auth::identity::{CertificateNames, PublicAddress};
@@ -32,7 +33,7 @@ pub struct ClientIdentity {
     certificate: Option<CertificateNames>,
     /// Set if each request needs a credential.
     pub(crate) public_address: Option<PublicAddress>,
-    /// Whether the client needs a credential although the node has no login, so that it cannot have one.
+    /// Whether the client is refused, because it needs a credential and the node has no users to log in as.
     is_shut_out: bool,
     /// The binding of the listener, if it has one.
     pub(crate) listener: Option<Arc<ListenerBinding>>,
@@ -41,7 +42,8 @@ pub struct ClientIdentity {
 }
 
 impl ClientIdentity {
-    /// Notes whether the client at `remote` needs a credential.
+    /// Notes whether the client at `remote` needs a credential. `local` is the address that it has connected
+    /// to.
     pub(crate) fn check_address(&mut self, access: &AccessControl, remote: IpAddr, local: IpAddr) {
         // Without users, a certificate from the CA is the only credential that a node knows.
         let has_credential = self.certificate.is_some() && !access.has_users();

@@ -21,6 +21,7 @@ pub(crate) fn node_record(folder: &Folder) -> Option<NodeRecord> {
 
 fn last_in_segment(folder: &Folder, number: u64) -> Option<NodeRecord> {
     let file = folder.open(&segment_name(number), Access::Read).ok()?;
+    // The first sector of a segment is its file header.
     let (mut reader, mut offset, mut last) = (FrameReader::new(&file, file.size().ok()?), SECTOR, None);
     while offset < reader.end
         && let Ok(Sector::Batch(header)) = reader.sector(offset)
@@ -31,6 +32,7 @@ fn last_in_segment(folder: &Folder, number: u64) -> Option<NodeRecord> {
         if crc32fast::hash(&records) != header.records_checksum {
             break;
         }
+        // An outline skips the bulky records, so it needs none of the batch's chunks.
         for record in decode_outline(records.into(), &[]).ok()?.records {
             if let WalRecord::Node(node) = record {
                 last = Some(*node);

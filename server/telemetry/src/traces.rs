@@ -206,6 +206,7 @@ impl Tracer {
                 self.leader_spans.retain(|_, o| now.since(o.began) < OPEN_TIME_MAX);
             }
             if self.leader_spans.len() >= OPEN_MAX {
+                // The span counts as dropped (0 exported, 1 dropped).
                 self.traffic.record_spans(0, 1);
             } else {
                 self.leader_spans.insert((from.id, *operation, *attempt), open);

@@ -35,8 +35,9 @@ impl Records {
         matches!(self.versioning.restore, RestoreState::Demoted { .. })
     }
 
-    /// Whether a demotion refuses an action (invariant 1). `Abort` is allowed, so that the locks of
-    /// unfinished transactions can be released.
+    /// Whether a demotion refuses an action (invariant 1). The steps of this file and of a standby's load are
+    /// allowed, and so are edits of the ring's own collection, which has no clients' data. `Abort` is allowed
+    /// so that the locks of unfinished transactions can be released.
     #[inline]
     pub fn is_fenced(&self, action: &Action) -> bool {
         self.is_demoted()
@@ -45,8 +46,8 @@ impl Records {
             && !matches!(action, Action::Abort { .. })
     }
 
-    /// Demotes the partition at `stage`. It is refused while the partition is being loaded, and if the
-    /// partition has reached that stage already (invariant 3), unless this repeats the same demotion.
+    /// Demotes the partition at `stage`. It is refused while the partition is being loaded (`is_closed`), and
+    /// if the partition has reached that stage already (invariant 3), unless this repeats the same demotion.
     pub(super) fn demote(&mut self, version: Index, stage: u64) -> CommandResult {
         let state = self.versioning.restore;
         let is_repeated = self.is_demoted() && state.stage() == stage;
@@ -75,7 +76,7 @@ impl Records {
             return;
         }
         // A transaction whose coordinator has died may still have locks. Its writes must not appear in the
-        // new data.
+        // new data, so it is finished as aborted (`false`).
         let mut holders: BTreeSet<TxId> = self.locks.values().map(|lock| lock.tx).collect();
         holders.extend(self.tx_state.iter().flat_map(|state| state.holders.keys()));
         for tx in &holders {

@@ -1,7 +1,8 @@
-//! Decides whether a file proves that a key did not exist, as `--delete` needs it to.
+//! Decides whether a file proves that a key did not exist. `import --delete` deletes the keys that the file
+//! lacks, so it needs that proof.
 //!
-//! Invariant: only a whole backup does. It does so for the plain keys or for a collection only if it has at
-//! least one key there. It is verified before it is trusted.
+//! Invariant: only a verified backup of all partitions is such a proof. It counts for the plain keys, or for
+//! a collection, only if it has at least one key there.
 
 use super::key_versions::KeyVersions;
 use crate::input::usage;
@@ -23,7 +24,7 @@ pub(super) struct Coverage {
     pub(super) leased: u64,
     /// Whether some of its keys get their full TTL, instead of their time of expiry.
     pub(super) restarts_ttls: bool,
-    /// If it has no keys, a warning that says so.
+    /// A warning if it has no key with the import's prefixes.
     pub(super) absence: Option<String>,
 }
 
@@ -61,7 +62,8 @@ pub(super) fn check_header(file: &str, header: &Header, collection: Option<&str>
     }
 }
 
-/// The backup of a wiped ring, or of the wrong one, would have everything deleted.
+/// The error for a backup without any key there. It may be of a wiped ring or the wrong one, and the import
+/// would delete everything.
 pub(super) fn lacks_key_space(file: &str, collection: Option<&str>) -> Diagnostic {
     let cause = match collection {
         Some(_) => format!("it has no key at all in {}", key_space(collection)),

@@ -1,4 +1,5 @@
-//! `agent`: its flags, and the wiring of the crate `agent` with the registration of containers.
+//! The command `agent`. It runs the crate `agent`, whose `Host` serves Consul's API and DNS on this machine.
+//! With `--docker`, it also registers the containers of a container *engine* as services.
 
 use super::docker::{self, Engine};
 use super::host_address;
@@ -162,7 +163,8 @@ impl Agent {
         client: &Client,
         host: &Host,
     ) -> Exit {
-        // It cannot fail: the host has the sender.
+        // This waits until the host's first heartbeat has succeeded or failed. The wait cannot fail, because
+        // the host has the sender.
         let _ = host.is_in_service().wait_for(Option::is_some).await;
         let mut logged = None;
         loop {
@@ -179,6 +181,7 @@ impl Agent {
                 Ok(exit) => return exit,
                 Err(report) => report,
             };
+            // An error that repeats the last one is not logged again.
             if logged.replace(message.clone()) != logged {
                 log(Level::Error, format!("{message}, retrying: {cause}; {fix}"));
             }
@@ -186,8 +189,8 @@ impl Agent {
         }
     }
 
-    /// The agent's own client, and that for its callers. Neither connects yet, because a host may start
-    /// before the ring.
+    /// The agent's own client, and one without a login, which forwards the requests of the agent's callers.
+    /// Neither connects yet, because a host may start before the ring.
     fn clients(&self, target: &ClientOptions) -> Result<[Client; 2], Diagnostic> {
         if target.secrets.is_some() {
             let fix = "give it a credential from 'kvnode user add --credential' instead";
@@ -263,6 +266,7 @@ impl Agent {
             return address;
         }
         let mut has_reported = false;
+        // A rejection, such as for a missing permission, ends the wait too, because no retry would help.
         while let Err(e) = client.members().await
             && !matches!(e, Error::Rejected(_))
         {

@@ -13,7 +13,7 @@ impl NodeStatus {
         self.availability.impaired.iter().find(|(member, _)| member.id == self.node.id).map(|(_, why)| *why)
     }
 
-    /// Whether this node serves some partition, and no other node serves more.
+    /// Whether this node serves some partition, and all those that other nodes serve.
     pub fn is_serving(&self) -> bool {
         !matches!(self.phase, Phase::Idle | Phase::Joining | Phase::Probation | Phase::LevelWait)
             && !self.availability.closure.is_some_and(Closure::makes_unready)
@@ -21,14 +21,15 @@ impl NodeStatus {
             && self.availability.partitions_unserved == 0
     }
 
-    /// Whether this node is a member that waits for no replica. Readiness asks for that only once after a
-    /// join.
+    /// Whether this node is a member that has all the replicas that it should hold. Readiness asks for that
+    /// only once after a join.
     pub fn is_filled(&self) -> bool {
         self.phase == Phase::Member && self.partitions_awaited == 0
     }
 
-    /// Whether a lasting fault explains the awaited replicas. A missing quorum is no excuse while data is
-    /// only in memory, because the next restart could destroy its last copy.
+    /// Whether a lasting fault explains the awaited replicas: an impaired disk, or partitions without a
+    /// quorum. A missing quorum is no excuse while data is only in memory, because the next restart could
+    /// destroy its last copy.
     pub fn is_excused_from_filling(&self) -> bool {
         let is_stored = self.node.id.is_durable() || self.durability.partitions_volatile == 0;
         let excused = if is_stored { self.partitions_without_voters() } else { 0 };
@@ -36,7 +37,7 @@ impl NodeStatus {
     }
 
     /// Whether the replicas from this node's disk have caught up, apart from those that a lasting fault holds
-    /// back.
+    /// back: an impaired disk, a missing quorum, or a lack of room (`replicas_refused`).
     pub fn is_recovered(&self) -> bool {
         let refused =
             self.availability.replicas_refused.iter().filter(|(member, _)| member.id == self.node.id);

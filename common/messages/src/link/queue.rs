@@ -1,5 +1,8 @@
 //! The send queue of one connection. It has no IO, so the server and the simulator both run it.
 //!
+//! Each message is in a lane, and has a *class*: control, small, medium, large or snapshot, from the most
+//! urgent to the least. A *batch* is some consecutive messages of one lane.
+//!
 //! The driver asks for the [`SendQueue::next_class`] whenever its socket has room. Unless that class has a
 //! batch under way, it calls [`SendQueue::begin`]. It then writes one fragment of the batch, and calls
 //! [`SendQueue::advance`].
@@ -76,6 +79,7 @@ struct ClassQueue {
     turns: VecDeque<Lane>,
     under_way: Option<BatchProgress>,
     backlog_bytes: usize,
+    /// The part of `backlog_bytes` that is in the lanes of logs.
     log_backlog_bytes: usize,
     virtual_time: u64,
 }
@@ -110,6 +114,8 @@ pub struct SendQueue<T> {
     lanes: BTreeMap<Lane, LaneQueue<T>>,
     classes: PerClass<ClassQueue>,
     virtual_time: u64,
+    /// The large answers in transit, each with its `AnswerId`. A peer that times out asks again, and the
+    /// second answer is then not queued behind the first.
     repeats: Repeats,
     len: usize,
 }
@@ -184,6 +190,7 @@ impl<T> SendQueue<T> {
         let own = &mut self.classes[class.index()];
         let lane = own.turns.pop_front_if(|_| own.under_way.is_none())?;
         let queue = self.lanes.get_mut(&lane)?;
+        // The first message of a batch may exceed this.
         let bytes_max = if class == Class::Snapshot { SNAPSHOT_BATCH_BYTES } else { SMALL_BYTES_MAX };
         let mut batch = MessageBatch { lane, wire_bytes: 0, messages: Vec::new() };
         let mut progress = BatchProgress { lane, left_bytes: 0, messages: 0, answers: Vec::new() };

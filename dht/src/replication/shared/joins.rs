@@ -8,6 +8,11 @@
 //! `tend_shared_logs` takes all these steps. It runs periodically, and also when `Sharing::tend_at` has asked
 //! for it.
 //!
+//! A shared log is kept in `all` as a `Partition` without records, under an id that is derived from its
+//! members. Its *table* has a *row* for each partition, with the last index that the log has adopted or
+//! decided. A joined partition's `members().index` is the index of its `Join`. `Term` holds what this node
+//! knows as the log's leader, and `standing.term` is set only while it is that leader.
+//!
 //! Invariants:
 //! 1. A partition is adopted only when all members have synced its `Join` as decided. So each can apply the
 //!    parts for which it votes.
@@ -199,7 +204,8 @@ impl Replicas {
             if core::mem::take(&mut self.sharing.log(id).is_dormant) {
                 self.notices.push(PartitionNotice::Changed(id));
             }
-            // A replica that has caught up by itself has not been told the leader.
+            // A replica that has caught up by itself has not been told the leader. With `false`, it may only
+            // follow, and not begin to lead.
             self.update_mirrors(ctx, id, false);
             self.report(ctx, id, &replicated.unadopted);
             self.lead_shared_log(ctx, id);
@@ -223,6 +229,7 @@ impl Replicas {
                 let known = self.all.get(id).map_or(0, |shared| shared.table.row(replica.id).index);
                 replicated.unadopted.extend((known < replica.log.members().index).then_some(replica.id));
             } else if may_join
+                // One more than `JOINS_MAX` shows `join` that another step is needed.
                 && replicated.ready.len() <= JOINS_MAX
                 && !self.sharing.disputed.contains(&replica.id)
                 && is_ready(ctx, replica)
@@ -330,7 +337,8 @@ impl Replicas {
         }
     }
 
-    /// Tells the log's leader what it has to adopt or release for this member.
+    /// Tells the log's leader what it has to adopt or release for this member. A member is also unwilling if
+    /// some partitions may keep it from voting in this log for long (`is_stuck`).
     fn report(&mut self, ctx: &mut Context, id: PartitionId, unadopted: &[PartitionId]) {
         let unusable = self.catch_up_partitions(ctx, id, unadopted);
         let synced = unadopted.iter().filter_map(|id| self.all.get(*id)).filter(|r| r.log.has_synced_join());
@@ -438,6 +446,7 @@ impl Replicas {
     /// The duties of a shared log's leader: settles the joins, and releases the partitions that it cannot
     /// serve.
     fn lead_shared_log(&mut self, ctx: &mut Context, id: PartitionId) {
+        // An entry of this leader was invalid.
         if self.sharing.log(id).term.is_broken {
             self.drive(ctx, id, |shared, _, out| shared.log.resign(out));
             self.sharing.log(id).term.is_broken = false;
@@ -447,6 +456,7 @@ impl Replicas {
         }
         self.settle_candidates(ctx, id);
         for partition in self.partitions_of(id) {
+            // The shared log can serve only a partition that this node's replica leads.
             let leads = |replica: &Partition| replica.log.shared_log() == Some(id) && replica.log.is_leader();
             if !self.all.get(partition).is_some_and(leads) || self.sharing.disputed.contains(&partition) {
                 self.release_from(ctx, id, partition);

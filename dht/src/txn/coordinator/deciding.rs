@@ -5,7 +5,7 @@
 //! partition's keys, and commits. Other nodes may log an abort there, and only the first decision counts.
 //!
 //! Each request (`decide`, `confirm`, `abort`, `unlock`) submits a round of operations, and an `on_*`
-//! function takes its results:
+//! function takes its results. Each operation has an index, which is 0 in a round with only one:
 //!
 //! | case | rounds |
 //! |---|---|
@@ -62,6 +62,8 @@ impl Coordinator {
 
     /// Sends the conclusion to the decision partition.
     pub(super) fn decide(&mut self) {
+        // A transaction that has listed plain keys first checks that those ranges are unchanged, and then
+        // comes back here.
         if self.has_unchecked_ranges() {
             return self.check_ranges(Coordinator::decide);
         }

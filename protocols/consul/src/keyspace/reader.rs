@@ -1,10 +1,14 @@
-//! Reads the ranges of one request, page by page.
+//! Reads the ranges of one request of Consul's API, page by page.
+//!
+//! A Consul key is stored as up to four adjacent *records* of a collection: its value, lock delay, lock and
+//! metadata (`consul_keys::layout`). An *index* is here the revision that a response reports, and after which
+//! a blocking query waits for a change.
 //!
 //! A *slot* is here the node's permission to read a page of many keys (`runtime::budget`). A node has only a
 //! few, which bounds the memory of the pages in flight.
 //!
 //! Invariants:
-//! 1. All of them are read at the revision of the first, until the reader restarts.
+//! 1. All ranges are read at the revision of the first, until the reader restarts.
 //! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
 //! 3. A reader has at most one slot, and releases it before it waits for the next.
 
@@ -230,6 +234,8 @@ impl<'a> Reader<'a> {
                         bytes += RECORD_OVERHEAD_BYTES + key.as_bytes().len();
                         delayed.insert(key);
                     }
+                    // A key's lock sorts after its delay record, and shows that a session still holds the
+                    // key.
                     Kind::Lock => _ = delayed.remove(&key),
                     Kind::Value | Kind::Meta => {}
                 }
@@ -249,6 +255,7 @@ impl<'a> Reader<'a> {
         if index >= self.revision {
             return Ok(false);
         }
+        // This tells whether the span has changed, and if so, before or after the reader's revision.
         match self.keyspace.indexes.change_since(span, index, self.read_at()).await {
             Change::None => return Ok(false),
             Change::BeforeRead => return Ok(true),
@@ -261,7 +268,8 @@ impl<'a> Reader<'a> {
         // The node does not remember the changes since the index, so the history or the records have to tell.
         let is_large = counted.count > PAGE.keys_max || counted.next.is_some();
         // The index is usually recent, so the history since then is shorter than a large range. Only the
-        // leader serves it.
+        // leader serves it. It is read without previous values, and counts only if it reaches the reader's
+        // revision. `is_visible` leaves out lock delays, which no response shows.
         if is_large
             && !self.consistency.is_stale()
             && let Ok(batch) = self.keyspace.collections().history(&self.keyspace.name, index, false).await
@@ -271,6 +279,8 @@ impl<'a> Reader<'a> {
             let mut keys = revisions.flat_map(|r| &r.events).map(|event| &event.current.key);
             return Ok(keys.any(|key| span.contains(key) && is_visible(key)));
         }
+        // This finds one record that was written after `index`, if there is any, and counts all. An upper
+        // bound of 0 means none.
         let all = RangeQuery { projection: Projection::Keys, limit: 1, ..RangeQuery::of(span.clone()) };
         let written =
             RangeQuery { revision: self.revision, mod_revision: (index.saturating_add(1), 0), ..all.clone() };

@@ -1,8 +1,10 @@
 //! Runs the checks that are assigned to this node, each in a task of its own. The checks of a host with an
 //! agent are left to that agent.
 //!
-//! A check's *probe* record says how to run it. A runner that gets no response writes a *suspicion* there,
-//! which hands the check to the next runner for a second opinion (`verdict`).
+//! A *runner* is a node that runs checks. Each check has one runner with the duty `Primary`, and a second
+//! with the duty `Standby`, which is unrelated to a standby ring (`assignment`). A check's *probe* record
+//! says how to run it. A runner that gets no response writes a *suspicion* there, which hands the check to
+//! the next runner for a second opinion (`verdict`).
 //!
 //! Invariants:
 //! 1. A result is written only if the check and this node's registration as a runner are as they were before
@@ -31,7 +33,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
 
-/// A standby runs a check once in this many intervals.
+/// The second runner runs a check once in this many intervals.
 const STANDBY_INTERVALS: u32 = 3;
 /// The most concurrent runs of each group of checks. Each also gets at most a sixteenth of the open files.
 const RUNS_MAX: u64 = 512;
@@ -118,8 +120,11 @@ impl Checker {
     /// Starts and stops tasks, so that they match the assignment.
     pub(crate) fn reconcile(&mut self, registry: &Registry, assignment: &Assignment<'_>) {
         let mut before = core::mem::take(&mut self.scheduled);
+        // Only a host with an agent has a `host_health`.
         for (id, probe) in registry.probes.iter().filter(|(id, _)| registry.host_health(&id.node).is_none()) {
             let duty = assignment.duty(id, &probe.record, local_to(&probe.record.definition));
+            // The second runner runs only a critical check, in case the first cannot reach a recovered
+            // target.
             let Some(duty) = duty.filter(|duty| *duty == Duty::Primary || is_known_critical(registry, id))
             else {
                 continue;
@@ -206,7 +211,8 @@ impl Shared {
         let (mut new_check, mut new_probe) =
             (check.clone(), ProbeRecord { suspected: None, ..probe.clone() });
         let is_local = local_to(&probe.definition) == Some(self.api.info().overlay_addr.ip());
-        // This runner reaches a target that others may not reach, so it keeps or takes over the check.
+        // This runner reaches a target that others may not reach. `reached_by` ranks it first in the
+        // assignment, so it keeps or takes over the check, while `failed_at` ranks a runner last.
         if outcome.has_response && (is_local || duty == Duty::Standby) {
             (new_probe.reached_by, new_probe.failed_at) = (self.own.node.clone(), String::new());
         }
@@ -232,6 +238,7 @@ impl Shared {
         } else if result.is_ok() {
             self.has_warned.store(false, Ordering::Relaxed);
         }
+        // `false` is a conflict with another write. After any failure, the next run tries again.
         result.ok()?.then_some(())
     }
 }

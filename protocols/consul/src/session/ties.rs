@@ -3,6 +3,9 @@
 //! Sessions and checks are in different collections, so one transaction cannot change both. Instead, a
 //! runner, which is a node that runs checks, sees the failure and ends the session afterwards.
 //!
+//! A session's `node` is a machine in Consul's catalog. `HOST_CHECK` is the check that says whether that
+//! machine's agent is alive, and `host_health` is its state, or `None` without an agent.
+//!
 //! Invariants:
 //! 1. Whether a session has to end follows from its record and the current registry, also if the check has
 //!    recovered meanwhile. A runner that takes over therefore needs nothing from the last.
@@ -44,7 +47,8 @@ pub(super) async fn create(
     let catalog = keyspace.api.catalog();
     let has_agent =
         catalog.last_known().is_some_and(|view| view.registry.host_health(&record.node).is_some());
-    // Sessions that involve neither an agent nor a check do not depend on the registry.
+    // Sessions that involve neither an agent nor a check do not depend on the registry. `is_named` says that
+    // the request has named its agent, as those through `kvnode agent` do.
     if agent.is_named || has_agent || named_checks(&record).any(|id| id != HOST_CHECK) {
         let registry = catalog.sync_registry().await?;
         if registry.host_health(&agent.name).is_some() {
@@ -56,6 +60,7 @@ pub(super) async fn create(
         return keyspace.create_session(record, ttl).await;
     }
     let id = keyspace.create_session(record.clone(), ttl).await?;
+    // The second read (invariant 3). If it fails or finds a failed check, the session is destroyed again.
     let error = match catalog.sync_registry().await.map(|registry| failed_check(&registry, &record)) {
         Ok(None) => return Ok(id),
         Ok(Some(check)) => critical(check),
@@ -142,6 +147,7 @@ pub(crate) async fn end_failed(keyspace: &Keyspace<'_>, nodes: Option<BTreeSet<&
             continue;
         }
         let registry = keyspace.api.catalog().sync_registry().await?;
+        // This node's copy lacks records, so a healthy check could seem to be gone.
         if !registry.is_complete() {
             return Err(Error::catalog_too_large());
         }

@@ -1,8 +1,9 @@
 //! The locks and elections in a collection.
 //!
 //! A lock is a queue of keys under its name, each with a lease, and the oldest key holds it. The store does
-//! not know of locks, so a page of keys is scanned for their names, which also works as a stale read. If more
-//! keys follow, the keys of the leases are searched instead. Each queue is then read by itself.
+//! not know of locks, so a page of keys is scanned for their names, which also works as a stale read. If the
+//! range has more keys than that page, the keys of all leases are searched instead, which finds every lock at
+//! once. If that is not possible, the client goes on page by page. Each queue is then read by itself.
 
 use super::keys::{span_of, successor};
 use super::names::{NameBudget, hex, key_json, lease_text};
@@ -52,6 +53,7 @@ async fn lock_json(
         let mut json = key_json(&item.key);
         json["lease"] = json!(lease_text(item.lease));
         json["is_queued"] = json!(lock_name(&item.key, item.lease) == Some(name));
+        // The fencing token.
         json["token"] = json!(item.create_revision.to_string());
         json["value"] = json!(item.value.as_ref().map(|value| truncated_json(value, VALUE_BYTES_MAX)));
         json
@@ -93,7 +95,8 @@ async fn queued_keys(
     Ok(Some(queued))
 }
 
-/// The next locks with the request's `prefix`. `next` is set if keys remain to be searched.
+/// The next locks with the request's `prefix`. `next` is set if keys remain to be searched. Long names end a
+/// page early (`NameBudget`).
 pub(super) async fn page(reader: &mut Reader<'_>, body: &Json) -> Answer {
     let span = span_of(body, field(body, "prefix"))?;
     let range = RangeQuery { projection: Projection::Keys, limit: SCANNED_MAX, ..RangeQuery::of(span) };

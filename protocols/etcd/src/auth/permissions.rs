@@ -1,4 +1,4 @@
-//! Converts between etcd's permissions on ranges and the grants in a key space.
+//! Converts between etcd's permissions on ranges and kvnode's. A *grant* is here one permission of a user.
 //!
 //! Invariant: a permission that no grant represents exactly is refused, never widened.
 
@@ -44,6 +44,7 @@ pub(super) fn to_grant(key_space: &str, permission: &Permission) -> Result<Grant
     } else if key.is_empty() || span.is_empty() {
         return Err(inexact("its key is empty, or its range does not end after its key"));
     }
+    // A stored range has no `until` for a single key, and an empty one if it has no end.
     let until = match &span.until {
         RangeEnd::SingleKey => None,
         RangeEnd::Unbounded => Some(String::new()),

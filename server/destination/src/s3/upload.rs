@@ -34,7 +34,8 @@ pub(super) fn abort_all(client: &S3Client, key: &str) -> Result<(), Diagnostic> 
     Ok(())
 }
 
-/// Writes `NAME.partial` if the upload needs it. The argument says whether the upload has several parts.
+/// Writes `NAME.partial`, which shows that an upload has begun, if this upload needs that. The argument says
+/// whether the upload has several parts.
 type Announce<'a> = Box<dyn Fn(bool) -> Result<(), Diagnostic> + 'a>;
 
 pub(super) struct ObjectUpload<'a> {
@@ -108,7 +109,9 @@ impl<'a> ObjectUpload<'a> {
             .body(format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>").into())
             .creating();
         match self.client.retried(|| self.client.send_for_document(&call, "CompleteMultipartUploadResult")) {
-            // An attempt whose response was lost may have completed the upload. Reading the object tells.
+            // An attempt whose response was lost may have completed the upload, so neither of these errors
+            // counts. The caller verifies the object with the reader that `finish` returns. If the object
+            // exists, the parts that are left over are discarded.
             Err(e) if e.code == "NoSuchUpload" => Ok(()),
             Err(e) if e.is_existing_object() => abort_all(self.client, &self.key),
             Err(e) => Err(self.client.diagnose(&call, e)),
@@ -119,6 +122,7 @@ impl<'a> ObjectUpload<'a> {
 
 impl Write for ObjectUpload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // A full part is sent only when more follows, so that `finish` always has a last part to send.
         if self.part.len() == self.part_bytes && !bytes.is_empty() {
             self.send_part().map_err(io::Error::other)?;
         }

@@ -1,6 +1,7 @@
 //! Identifies the tenants, between which a node shares its time and its memory.
 //!
-//! Without a users file all clients are one user, so the collections are the tenants.
+//! Without a users file all clients are one user, so the collections are the tenants. A *key space* is here
+//! any one collection, or all plain keys.
 
 use core::hash::BuildHasher;
 use messages::Request;

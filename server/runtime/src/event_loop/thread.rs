@@ -177,9 +177,11 @@ async fn run_with(
 
 /// Forwards requests from other threads to the core until all senders are dropped.
 async fn forward_calls(mut calls: mpsc::Receiver<QueuedRequest>, core: CoreHandle) {
+    // This one task submits for many clients, so it does not queue behind single connections.
     let mut ticket = AdmissionTicket::with_priority();
     while let Some(QueuedRequest { request, account, queued_at, parent, reply }) = calls.recv().await {
         core.wait_for_admission(&mut ticket).await;
+        // The only error is a timeout, and `submit` gets none below.
         let answer = move |answered| {
             if let Ok(answered) = answered {
                 reply.send(answered);

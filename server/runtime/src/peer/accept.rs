@@ -2,7 +2,11 @@
 //!
 //! A connection passes these steps: TLS, the peer's `Hello` and this node's `Welcome`, the peer's proofs of a
 //! token if both have a login (`token`), and the MTU probe (`connect`). A failure caused by the settings of a
-//! ring's member is recorded, because it may mean that this node is locked out (`lockout`).
+//! ring's member is recorded, because it may mean that this node is *locked out*: it has started with
+//! settings that its ring rejects (`lockout`).
+//!
+//! A *duplicate* is another process with this node's id. A peer *is admitted* if it needs no token, because
+//! it uses TLS, or has a private or trusted address.
 
 use super::connect::echo_mtu_probe;
 use super::handshake::{HandshakeError, ONLY_PRIVATE, ONLY_TLS, preview, read_handshake, write_handshake};
@@ -61,6 +65,8 @@ pub async fn serve_peers(listener: TcpListener, peers: Arc<Peers>, on_input: Pee
     }
 }
 
+/// Answers the handshake, and then passes on the peer's messages until the connection ends. It also ends if a
+/// rotation of the secret leaves the peer's certificate untrusted, or once the peer would need a token.
 async fn serve_connection(
     stream: TcpStream,
     from: SocketAddr,
@@ -223,7 +229,7 @@ async fn accept_handshake(
     let exchange = Exchange::begin(peers, Side::Accepting, stream);
     let (is_admitted, public) =
         (peers.admits(stream, from.ip()), PeerError::Public { ip: from.ip().to_canonical() });
-    // A peer with a public address is accepted only if it proves a token, and this handshake has no proofs.
+    // A peer that is not admitted has to prove a token, which it cannot if this handshake has no proofs.
     if !is_admitted && !exchange.has_proofs(&identity) {
         if name_conflict.is_none() {
             report(public);

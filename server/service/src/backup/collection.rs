@@ -1,4 +1,7 @@
 //! An operator's calls on one collection while the ring serves: its summary, quota, deletion and restore.
+//!
+//! A restore takes several calls: one begins a staged copy, one for each block of the backup loads it, and
+//! the last swaps it in. Each change is a *step* in the log of the collection's partition.
 
 use super::{backup_error_of, decode_block, mismatch};
 use crate::Api;
@@ -69,6 +72,7 @@ fn is_claim(entry: &BackupEntry, is_consul: bool) -> bool {
 }
 
 impl Api {
+    /// Logs a step, and returns its revision, which for the first step of a restore is the restore's id.
     async fn administer(&self, collection: &Key, step: AdminStep) -> Result<u64, ApiError> {
         let request = BackupRequest::Administer { collection: collection.clone(), step };
         let reply = self.call_core(Request::Backup(Box::new(request))).await?;
@@ -145,6 +149,7 @@ impl Api {
         })?;
         self.check_sizes(r.key_bytes_max, r.value_bytes_max)?;
         if !r.overwrite {
+            // The default caller is the node itself. The user's permission to restore was checked above.
             let found = self.on_behalf_of(Caller::default()).find_collection(&collection).await?;
             if found.is_some_and(|found| found.keys + found.leases > 0) {
                 return Err(error_of(&collection, &BackupError::CollectionNotEmpty));

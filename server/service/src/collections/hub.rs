@@ -150,7 +150,7 @@ impl HubState {
 #[derive(Debug)]
 pub struct WatchHub {
     state: Mutex<HubState>,
-    /// Its cursors, whether they are live or behind.
+    /// Counts its watchers, both the subscribed ones and those that are catching up from history.
     pub(super) watchers: WatcherCount,
 }
 
@@ -223,6 +223,7 @@ impl WatchHub {
     }
 }
 
+/// The hub's task. It holds the hub only between polls, so that it ends with the last watcher (invariant 2).
 async fn poll_leader(collections: Collections, name: Key, hub: Weak<WatchHub>) {
     loop {
         let Some(after) = hub.upgrade().map(|hub| hub.state.lock().up_to) else { return };
@@ -232,6 +233,7 @@ async fn poll_leader(collections: Collections, name: Key, hub: Weak<WatchHub>) {
         match changes {
             Ok(WatchBatch { revisions, up_to }) => live_hub.publish(revisions, up_to),
             Err(CollectionError::Store(StoreError::Compacted(first))) => live_hub.on_compacted(first),
+            // The node has stopped. The hub acts as the node, so it meets no limit and lacks no permission.
             Err(CollectionError::Closed(_)) => return,
             Err(_) => {
                 drop(live_hub);

@@ -1,4 +1,6 @@
-//! Reads a range of a collection for a transaction (`ranges`), and makes its guard.
+//! Reads a range of a collection for a transaction (`ranges`), and makes its guard. `log` is the transaction
+//! log. A key's `read` in it is the revision that was seen: 0 for a missing key, and `None` if it was not
+//! read.
 //!
 //! Invariant: the guard that a read leaves in the log, with the reads of the written keys, determines the
 //! read's result.
@@ -59,10 +61,13 @@ impl RangeReader<'_> {
         }
         let at_revision = ScanQuery { revision: self.revision, ..query.clone() };
         let read = self.api.read_range(at_revision, writes_in(log, &span)).await.map_err(scan_error)?;
+        // `passed` is the part of the range on which the result depends, and `stored` the number of stored
+        // keys in it that match.
         let RangeRead { view, passed, stored, revision, .. } = read;
         self.revision = revision;
         let keys = if is_selective { self.count_all(&passed).await? } else { stored };
         let needs_only_count = query.shows == Shows::Count && !is_selective;
+        // A guard without a revision requires only that the number of keys stays the same.
         log.ranges.push(RangeGuard { span: passed, keys, revision: (!needs_only_count).then_some(revision) });
         Ok(view)
     }

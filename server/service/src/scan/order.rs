@@ -1,6 +1,8 @@
-//! What a scan in the order of a field needs at its gateway.
+//! The gateway's checks for a scan that is ordered by a field of the documents: that an index defines this
+//! order, and that a document has the rank under which a replica has offered it.
 //!
-//! Invariant: only the definition of an index is required, so its contents can be dropped without an outage.
+//! Invariant: a scan requires only that the index is defined. A node may therefore drop the index's contents
+//! without making such scans fail.
 
 use super::ScanQuery;
 use crate::Api;
@@ -15,6 +17,7 @@ use proto::error::ApiError;
 use runtime::offload;
 use store::Key;
 
+/// Whether an index covers the scan's prefix, and ends with `field` after only fields that the filter fixes.
 fn has_index(records: &RingRecords, query: &ScanQuery, field: &Selector) -> bool {
     let filter = query.filter.as_ref().map(DocumentFilter::compiled);
     definitions_of(records, query.collection.as_ref()).iter().any(|index| {

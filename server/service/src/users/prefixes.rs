@@ -39,7 +39,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The most commands that an error suggests.
 const COMMANDS_MAX: usize = 20;
 
-/// Keeps the rule in step with the ring's feature level, and raises that level if it has the earlier rule.
+/// Keeps the rule in step with the ring's feature level, and raises that level if it has the earlier rule. It
+/// returns once the new rule applies, or the node has stopped.
 pub(super) async fn follow_rule(api: &Api) {
     let access = &api.info.access;
     access.set_prefix_rule(PrefixRule::Unknown);
@@ -51,6 +52,7 @@ pub(super) async fn follow_rule(api: &Api) {
             continue;
         }
         if status.durability.feature_level.includes(Level::L7) {
+            // Invariant 2: a node that has applied the earlier rule first waits for the converted users.
             if !had_earlier_rule || api.sync_users(&[]).await.is_ok() {
                 return access.set_prefix_rule(PrefixRule::OnlyKeys);
             }
@@ -76,7 +78,8 @@ struct Attempts {
 }
 
 impl Attempts {
-    /// Returns whether the ring is now at level 7.
+    /// Makes an attempt that is no dry run, unless the pause after the last one still lasts. Returns whether
+    /// the ring is now at level 7.
     async fn raise_if_due(&mut self, api: &Api) -> bool {
         let file = api.info.access.file_users();
         if self.last.as_ref().is_some_and(|(last, due)| *last == file && Instant::now() < *due) {
@@ -139,6 +142,8 @@ impl Api {
     ) -> Result<Reply, ApiError> {
         let _turn = self.administration.users.raising.lock().await;
         let raise = Request::FinishUpgrade { level, is_dry_run };
+        // The preparations run as the node itself, but only for a caller who may raise the level. Any other
+        // caller is refused by the last call.
         let node = self.on_behalf_of(Caller::default());
         let status = node.node_status().await?;
         if level.has(Capability::NoBuiltInToken) && self.handle.caller().may_submit(&raise) {
@@ -150,9 +155,11 @@ impl Api {
             && !status.durability.feature_level.includes(Level::L7)
             && self.handle.caller().may_submit(&raise)
         {
+            // A dry run comes first, so that nothing is converted for an upgrade that cannot finish.
             let reply = node.call_core(Request::FinishUpgrade { level, is_dry_run: true }).await?;
             let Reply::Upgrade(report) = &reply else { return Ok(reply) };
-            // Asked again, the core might find no obstacle, and raise the level without the conversion.
+            // Some members lack the level or have not answered. The request ends here: asked again, the core
+            // might find no obstacle, and raise the level without the conversion.
             if !report.old.is_empty() || !report.silent.is_empty() {
                 return Ok(reply);
             }
@@ -165,6 +172,7 @@ impl Api {
         self.call_core(raise).await
     }
 
+    /// Runs the conversion, and repeats it if another change of the users came first (`store_changes`).
     pub(crate) async fn convert_prefixes(&self) -> Result<(), ApiError> {
         let _turn = self.administration.users.changing.lock().await;
         for _ in 0..ATTEMPTS_MAX {
@@ -203,7 +211,8 @@ impl Api {
         }
     }
 
-    /// A node cannot edit the file, which the operator copies to all nodes.
+    /// Fails if the users file needs the conversion too. A node cannot edit that file, which the operator
+    /// copies to all nodes, so the error has the commands for it.
     fn check_users_file(&self, existing: &BTreeSet<String>) -> Result<(), ApiError> {
         let mut commands = Vec::new();
         for (name, mut entry) in self.info.access.file_users() {

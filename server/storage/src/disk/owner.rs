@@ -14,11 +14,11 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    /// The owner of a directory's log, or else of the directory. `None` unless this process is root and the
-    /// owner is not.
+    /// The first owner other than root of a data directory's identity file, its lock file, or the directory
+    /// itself. `None` if there is none, or if this process is not root.
     ///
-    /// The log comes first, because a volume's top directory may belong to root and be writable by the node's
-    /// group.
+    /// The files come first, because a volume's top directory may belong to root and be writable by the
+    /// node's group.
     pub(super) fn of(directory: &Path) -> Option<Owner> {
         if !rustix::process::geteuid().is_root() {
             return None;

@@ -1,5 +1,5 @@
 //! Executes a *step* of a transaction, which is here one request list of a client: reads the keys that it
-//! needs, applies it to the log, and commits if asked.
+//! needs, applies it to the transaction log (`log`), and commits if asked.
 
 use super::commit::CommitResult;
 use super::retry::{Retries, without_result};
@@ -37,6 +37,7 @@ impl Executor<'_> {
         if transaction::is_commit_misplaced(requests) {
             return render_all(&transaction::refuse(log, requests), &render).await;
         } else if let Some((key, operation)) = transaction::single(log, requests) {
+            // One operation and its commit need no log, and run as a single operation.
             let outcomes = single_committed(key, operation, self.operation(key, operation).await?);
             return render_all(&outcomes, &render).await;
         }
@@ -49,15 +50,18 @@ impl Executor<'_> {
             }
             let CommitResult { outcome, is_conflict, has_lost_results } =
                 self.commit(core::mem::take(log), ticket.as_ref(), retries.has_time()).await?;
+            // An earlier sending has committed, and its operations may have had other results.
             if has_lost_results {
                 let operations = requests.iter().take(results.len());
                 results =
                     operations.map(|request| render(&without_result(request))).collect::<Result<_, _>>()?;
             }
+            // `pause` returns false if no retry is left.
             if !is_conflict || !retries.pause().await {
                 results.push(render(&outcome)?);
                 return Ok(results);
             }
+            // The retry first lets the core run the whole list. If that applies nothing, the loop goes on.
             if let Some(outcomes) = self.commit_under_locks(requests).await? {
                 // The list has committed, and an error would say that it has not. So a value that cannot be
                 // sent becomes a read that timed out.

@@ -1,4 +1,6 @@
-//! Operations on keys, and transactions.
+//! Executes an Erlang client's operations on keys and its transactions, and writes the results as Erlang
+//! terms. A `Log` is a transaction log, and a *step* is one list of requests on it. `nil` writes the empty
+//! list, which is also the empty log, and the end of any other list.
 
 use super::Execution;
 use super::results::{ResultFormat, reserve_outcome};
@@ -62,6 +64,7 @@ impl Execution<'_> {
         self.executor().req_list(log, requests, reserve).await
     }
 
+    /// Runs each operation as a transaction of its own, and writes the list of their results.
     async fn commit_each(
         &self,
         operations: &[(String, Operation)],
@@ -88,9 +91,11 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// The result has a word for each replica. A delete is one decision, so they are all the same.
+    /// Writes `{ok, Deleted, Results}`, which in Scalaris has one atom for each replica. Here a delete is one
+    /// decision, so they are all the same.
     async fn delete(&self, key: &str, timeout: Duration, out: &mut Writer) -> Result<(), ApiError> {
-        // A user who may write the key need not be permitted to monitor the ring.
+        // This asks as the server, because a user who may write the key need not be permitted to monitor the
+        // ring.
         let replicas = usize::from(node_status(&self.server.api).await?.replication_factor);
         let (deleted, word) = match self.executor().delete(key, timeout).await? {
             DeleteOutcome::Deleted => (replicas, "ok"),

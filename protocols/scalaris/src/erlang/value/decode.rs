@@ -1,4 +1,8 @@
-//! Terms to stored values, with limits on depth, decompression and memory.
+//! Converts Erlang's values (*terms*) to stored values, with limits on depth, decompression and memory.
+//!
+//! A term without an equivalent, such as most tuples, is stored as a *wrapper*: an object whose only member
+//! holds the term's encoding. Scalaris' clients send a JSON object as `{struct, Pairs}`. Inside one
+//! (`Context::Json`), a list is a string, and `{array, L}` is a list.
 
 use super::{Context, WRAPPER_MEMBER};
 use crate::erlang::error::{malformed, too_large};
@@ -69,8 +73,8 @@ impl Decoder {
         term.list().map(|elements| self.elements(elements, Context::Plain, 0)).transpose()
     }
 
-    /// Passes the term that `api_txc` encodes as `term` to `convert`: a binary holds an external term, which
-    /// may be compressed.
+    /// Calls `convert` with the term that a client of Scalaris' module `api_txc` means by `term`. There, a
+    /// binary holds an encoded term, which may be compressed. Any other term stands for itself.
     pub fn unpack<T>(
         &mut self,
         term: Term<'_>,
@@ -88,7 +92,8 @@ impl Decoder {
             return Err(too_large("its values decompress to", self.inflated_bytes, self.inflated_bytes_max));
         }
         self.reserve(size)?;
-        // The buffer has the announced size, so a stream that is longer fails.
+        // The buffer has the announced size, so a stream that is longer fails. The two flags say that the
+        // stream has a zlib header, and that its checksum is verified.
         let mut inflated = vec![0; size];
         let written = miniz_oxide::inflate::decompress_slice_iter_to_slice(
             &mut inflated,
@@ -204,8 +209,10 @@ impl Decoder {
     }
 }
 
-/// Guesses whether a list of code points was meant as a string. Clients send a string in the compact form
-/// unless it is too long or leaves Latin-1, and Java never sends a list in that form.
+/// Guesses whether a list of code points was meant as a string. Erlang's encoding has a *compact* form for
+/// lists of up to 65,535 bytes. Clients send every string in it that fits, and Java sends no other list in
+/// it. So a list in the long form counts as a string only if it could not have been compact, and is
+/// printable.
 fn is_string(text: &str, elements: &Terms<'_>, context: Context) -> bool {
     if context == Context::Json || text.is_empty() {
         return true;

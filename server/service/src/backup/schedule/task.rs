@@ -2,6 +2,10 @@
 //!
 //! With its first backup, a ring writes an empty *marker* file. A node that does not find it there has
 //! another directory than the others, or has lost its mount.
+//!
+//! An *attempt* is here one try at a full backup. The node *claims* it in the ring's `ScheduleRecord`, which
+//! gives it a sequence number, and it is *superseded* once another node has claimed a later one. An
+//! unexpected number in the destination suggests that a second copy of the ring saves there too.
 
 use super::chain_record::FullBackup;
 use super::claim;
@@ -60,6 +64,7 @@ impl Task {
         Ok(is_expected && storage.read(&name).is_ok() || storage.list(&name)?.contains_key(&name))
     }
 
+    /// Fails if the destination is unusable, or lacks the marker although the ring has saved there.
     pub(super) fn check(&self) -> Result<(), Diagnostic> {
         if self.has_marker(&*self.open()?)? || self.record.saved_at(&self.location).is_none() {
             return Ok(());
@@ -95,6 +100,7 @@ impl Task {
         Ok(last.saturating_add(1))
     }
 
+    /// Runs the attempt that this node has claimed. It blocks until the backup is stored.
     pub(super) fn save(
         &self,
         runtime: &Handle,
@@ -115,12 +121,14 @@ impl Task {
         if let (FullBackup::CheckBase(base), Occasion::Schedule, 0) = (kind, occasion, self.record.failures)
             && !is_salvaged
         {
+            // The term matters only for writing deltas.
             let job = ChainJob { transfer, ring: self.ring, term: 0, sequence: self.record.sequence };
             let Some(damage) = job.find_damage(base)? else {
                 return Ok(Attempted::BaseIntact { recovery_id });
             };
             warn!(code = damage.code.code, "replacing the last backup: {}: {}", damage.message, damage.cause);
         }
+        // `None` if the ring's last success was not in this destination.
         let previous = self.record.saved_at(&self.location);
         let job = SaveJob {
             transfer,
