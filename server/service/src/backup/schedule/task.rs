@@ -38,9 +38,7 @@ pub(super) enum Attempted {
         recovery_id: u64,
     },
     /// The base of an idle ring was read again and is intact, so no backup was taken.
-    BaseIntact {
-        recovery_id: u64,
-    },
+    BaseIntact { recovery_id: u64 },
 }
 
 /// What a thread needs to use the destination.
