@@ -188,6 +188,8 @@ pub fn decode_frame_with_echoes(
         }
         let size = usize::try_from(frame.get_u32_le()).unwrap_or(usize::MAX);
         let kind = frame.get_u8();
+        // No protocol version has a kind above `PADDING`, and a new one would need a new version. Such a body
+        // is validated like that of an untraced message, and skipped if it is invalid.
         let is_traced = kind == 1;
         if size > frame.remaining() || is_traced && size < TRACE_BYTES {
             return Err(PeerWireError::Truncated);

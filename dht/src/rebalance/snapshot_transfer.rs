@@ -270,6 +270,9 @@ impl SnapshotTransfers {
                 refuse(ctx, from, (partition, transfer));
                 return false;
             }
+            // A chunk 0 replaces the present transfer. A sender's chunks share a lane, so that of an older
+            // transfer is rarely late. If it is, the sender's next probe gets the answer 0, and the sender
+            // starts again.
             Some(_) | None => 0,
         };
         // Chunks would pile up in memory while the disk is behind. The sender's probe finds this one missing

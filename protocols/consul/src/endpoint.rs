@@ -117,7 +117,7 @@ impl Endpoint {
     }
 
     /// Finds the endpoint of a percent-encoded path. Session IDs and IP addresses are brought into the form
-    /// in which they are stored.
+    /// in which they are stored. The caller has checked that the path starts with `/v1/`.
     pub(crate) fn parse(path: &str) -> Result<Endpoint, Diagnostic> {
         if let Some(key) = path.strip_prefix("/v1/kv/") {
             let not_text = |_| malformed(format!("the key {} is not UTF-8", abbreviate(key)));
@@ -210,7 +210,8 @@ impl Endpoint {
         }
     }
 
-    /// Whether it describes only the ring itself. A caller that may read any key or service may call it.
+    /// Whether it describes only the ring itself. A caller that may read any key or service may read it.
+    /// The one write among these, `autopilot::put`, also requires an administrator.
     pub(crate) fn describes_ring(&self) -> bool {
         matches!(
             self,

@@ -27,6 +27,9 @@ pub struct SlotRange {
 /// A client that counts the live slots then finds a majority exactly if the partition has one. For example, 3
 /// live and 2 dead members fill 3 slots with live ones, and 2 live and 3 dead members fill them with dead
 /// ones.
+///
+/// `slots` is the factor of the ring's [`ring::Space`], which is at least 1. An empty list stays empty, and
+/// [`merge`] then shows no owner for that partition.
 pub fn fit(members: &mut Vec<(NodeRef, bool)>, slots: usize) {
     let distinct: BTreeSet<&(NodeRef, bool)> = members.iter().collect();
     let has_quorum = 2 * distinct.iter().filter(|(_, is_live)| *is_live).count() > distinct.len();

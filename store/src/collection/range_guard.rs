@@ -10,6 +10,9 @@
 //! For example, a transaction lists `a` and `b` at revision 10. If `b` is deleted, the range has one key
 //! instead of two. If `c` is also created, it has two again, but `c` is newer than revision 10.
 //!
+//! The restore of a collection brings back no old modification revisions. All restored keys count as modified
+//! by the restore (`records::admin`, invariant 3), so they are newer than any earlier read.
+//!
 //! Invariant: the result of the check depends only on the live keys.
 
 use super::{Collection, KeyRange};

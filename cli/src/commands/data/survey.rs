@@ -115,6 +115,8 @@ impl Survey {
                 "some snapshots are damaged: the node can start, and other members restore its replicas",
             )
         } else {
+            // A log without batches has no record of its node yet, and the node can start from it. A
+            // directory without a log does not get here, because `read` fails.
             ("intact", "the data directory is intact")
         }
     }

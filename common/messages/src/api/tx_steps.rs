@@ -105,7 +105,8 @@ impl TxLog {
             return Reply::Failed(Failure::Busy);
         };
         // The log may omit the value of a key that exists. Only a step that ignores the value runs without
-        // it, so any value can stand in.
+        // it, so any value can stand in. No reply carries the stand-in, because such a step is not refused:
+        // it has no condition, and the node has rejected a call with an oversized value before this.
         let stand_in = || matches!(entry.seen, ObservedState::Version(_)).then(|| Value::int(0));
         let known = entry.write.clone().or_else(|| entry.value.clone());
         let value = known.unwrap_or_else(|| step.needs_only_version().then(stand_in).flatten());

@@ -122,6 +122,9 @@ pub(super) struct StandbyRecord {
 impl StandbyRecord {
     pub(super) const KEY: &[u8] = b"standby/point";
 
+    /// The ring's record, if it has one. A stored record always parses: only `write` stores it, clients
+    /// cannot name its collection, and unknown fields are ignored. A new variant of one of its enums needs a
+    /// feature level, because an older release would take such a record for none.
     pub(super) fn stored(records: &RingRecords) -> Option<StandbyRecord> {
         serde_json::from_slice(records.get(StandbyRecord::KEY)?.bytes()).ok()
     }
