@@ -423,6 +423,19 @@ impl<M: Machine> Cluster<M> {
         ids
     }
 
+    /// Passes a message to a process as if `from` had sent it, with no network delay.
+    pub(crate) fn inject_message(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        message: Message,
+    ) -> Result<(), Violation> {
+        let sender = &self.processes[&from];
+        let (from, origin, ring) = (sender.me, sender.origin(), sender.ring);
+        let to = self.processes[&to].me;
+        self.deliver(to, Input::Message { from, origin, ring, message: Box::new(message) })
+    }
+
     /// Schedules a timer for the driver.
     pub fn schedule(&mut self, after: Duration, note: SimTimer) {
         self.queue_at(self.now + after, Queued::Note(note));

@@ -44,6 +44,12 @@ impl<M: Machine> Hosts<M> {
         self.cluster.hold(links(from, to), Held::Matching(is_held))
     }
 
+    /// Makes host `to` handle a message at once, as if host `from` had sent it.
+    pub fn inject(&mut self, from: u16, to: u16, message: Message) {
+        let (from, to) = (self.at(from), self.at(to));
+        self.cluster.inject_message(from, to, message).expect("no invariant is violated");
+    }
+
     /// Delays all messages between these hosts.
     pub fn delay(&mut self, hosts: &[u16], delay: Duration) -> FaultId {
         self.cluster.network().clog(links(hosts, hosts), delay)
