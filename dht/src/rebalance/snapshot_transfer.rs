@@ -104,10 +104,11 @@ pub(crate) struct SnapshotTransfers {
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
     /// Recently completed transfers, kept in case the final ack is lost.
     completed: BTreeMap<PartitionId, CompletedTransfer>,
-    /// The partitions whose next snapshot is required, because this node has asked for it
-    /// (`request_snapshot`) or a sender has announced a last copy (`on_last_copy`), each with the time of
-    /// that.
+    /// When this node last asked for a snapshot of each of these partitions.
     requested: BTreeMap<PartitionId, Time>,
+    /// When a sender last announced a last copy of each of these partitions. Like a request, that makes the
+    /// next snapshot required, but it does not show that the local records are outdated.
+    announced: BTreeMap<PartitionId, Time>,
     /// When this node last had no room for each of these partitions.
     refused: BTreeMap<PartitionId, Time>,
     /// Bytes received for incomplete incoming transfers.
@@ -200,6 +201,7 @@ impl SnapshotTransfers {
         let ReceivedSnapshot { records, log, chunks, stream } = received;
         self.drop_transfer(partition);
         self.requested.remove(&partition);
+        self.announced.remove(&partition);
         self.refused.remove(&partition);
         let index = log.index;
         let is_installed = replicas.install(ctx, partition, (log, records), from.id, stream);
@@ -231,6 +233,7 @@ impl SnapshotTransfers {
         // A damaged replica has lost its records but kept its votes, so it needs the snapshot as a member
         // does.
         let is_required = self.requested.contains_key(&partition)
+            || self.announced.contains_key(&partition)
             || replicas.damaged.contains_key(&partition)
             || is_member(ctx, replicas, partition);
         let incoming = IncomingTransfer {
@@ -358,7 +361,7 @@ impl SnapshotTransfers {
 
     /// Handles the notice that the next snapshot of a partition must not be refused.
     pub(crate) fn on_last_copy(&mut self, ctx: &Context, partition: PartitionId) {
-        self.requested.insert(partition, ctx.now);
+        self.announced.insert(partition, ctx.now);
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
 
@@ -430,10 +433,11 @@ impl SnapshotTransfers {
             now.since(t.last_chunk_at) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()
         });
-        self.requested
-            .retain(|partition, at| now.since(*at) < timeout || self.incoming.contains_key(partition));
-        if self.incoming.is_empty() && self.requested.is_empty() && now.since(self.last_completed) >= timeout
-        {
+        for expected in [&mut self.requested, &mut self.announced] {
+            expected.retain(|id, at| now.since(*at) < timeout || self.incoming.contains_key(id));
+        }
+        let is_idle = self.incoming.is_empty() && self.requested.is_empty() && self.announced.is_empty();
+        if is_idle && now.since(self.last_completed) >= timeout {
             self.completed.clear();
             self.next_check = None;
         } else {

@@ -4,10 +4,11 @@ mod relief;
 mod small_members;
 
 use dht::Config;
-use messages::{Reply, Request};
+use messages::{Message, Reply, Request};
+use ring::PartitionId;
 use sim::hosts::Hosts;
 use std::assert_matches;
-use store::{Change, Condition, Key, Value};
+use store::{Change, Condition, Key, SnapshotChunk, Value};
 
 pub(crate) const MEMORY_BYTES: usize = 1 << 20;
 
@@ -101,4 +102,29 @@ fn a_lagging_member_drops_its_records_to_make_room_for_a_snapshot() {
     h.cut_power(lagging);
     h.restart(&[lagging]);
     assert!(h.has_applied(lagging, "later 199"));
+}
+
+/// A ring of three with one partition, whose records take 40 % of each node's memory.
+fn ring_with_one_partition() -> Hosts {
+    let config = Config { partitions: 1, log_bytes_max: 4 << 10, ..config(3) };
+    let mut h = Hosts::with(1, config).with_own_logs().formed(3);
+    fill(&mut h, 40);
+    h
+}
+
+/// A chunk that is not the last of its transfer.
+fn empty_chunk(number: u32) -> Message {
+    let chunk = SnapshotChunk { number, records: Vec::new(), histories: Vec::new(), metadata: None };
+    Message::SnapshotChunk { partition: PartitionId(0), transfer: 1, chunk, snapshot: None }
+}
+
+#[test]
+fn a_member_keeps_its_records_while_it_receives_a_last_copy_that_it_has_not_asked_for() {
+    let mut h = ring_with_one_partition();
+    let [leader, member, _] = h.roles();
+    h.cluster.withhold_memory(h.at(member), MEMORY_BYTES * 3 / 4);
+    h.inject(leader, member, Message::LastCopy { partition: PartitionId(0) });
+    h.inject(leader, member, empty_chunk(0));
+    assert!(h.has_applied(member, "key 0"));
+    assert_eq!(h.stats(member).snapshots_incoming, 1);
 }
