@@ -173,6 +173,7 @@ impl SnapshotTransfers {
         let bytes = chunk.wire_bytes();
         let fits = self.make_room(ctx, replicas, partition, bytes);
         if !fits {
+            self.drop_transfer(partition);
             return refuse(ctx, from, (partition, transfer));
         }
         let Some(incoming) = self.incoming.get_mut(&partition) else { return };
@@ -304,7 +305,7 @@ impl SnapshotTransfers {
     /// Whether the transfer of a partition may take `bytes` more memory. If they do not fit, there are three
     /// cases:
     ///
-    /// - An optional transfer is dropped, and the result is false.
+    /// - For an optional transfer, the result is false.
     /// - A member that has asked for the snapshot frees its old records first. The result is false while it
     ///   cannot do that, for example because its votes are not written yet.
     /// - Any other required transfer exceeds the limit (invariant 4).
@@ -339,7 +340,6 @@ impl SnapshotTransfers {
         if fits && !ctx.disk.is_full() {
             return true;
         }
-        self.drop_transfer(partition);
         self.on_no_room(ctx, &[partition]);
         false
     }

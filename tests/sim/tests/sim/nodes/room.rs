@@ -5,6 +5,7 @@ mod small_members;
 
 use dht::Config;
 use messages::{Message, Reply, Request};
+use paxos::{PaxosBody, PaxosMessage};
 use ring::PartitionId;
 use sim::hosts::Hosts;
 use std::assert_matches;
@@ -127,4 +128,22 @@ fn a_member_keeps_its_records_while_it_receives_a_last_copy_that_it_has_not_aske
     h.inject(leader, member, empty_chunk(0));
     assert!(h.has_applied(member, "key 0"));
     assert_eq!(h.stats(member).snapshots_incoming, 1);
+}
+
+#[test]
+fn a_member_that_cannot_drop_its_records_forgets_the_transfer_that_it_refuses() {
+    let mut h = ring_with_one_partition();
+    let [leader, sender, _] = h.roles();
+    // The hint makes the leader ask for a snapshot, and a leader never drops its records.
+    let ahead = h.log(leader).chosen() + 1;
+    let body = PaxosBody::CatchUpHint { chosen: ahead, truncated: ahead };
+    let message = PaxosMessage { membership: h.log(leader).members().index, body };
+    h.inject(sender, leader, Message::Log { partition: PartitionId(0), message });
+    h.inject(sender, leader, empty_chunk(0));
+    assert_eq!(h.stats(leader).snapshots_incoming, 1);
+
+    h.cluster.withhold_memory(h.at(leader), MEMORY_BYTES * 3 / 4);
+    h.inject(sender, leader, empty_chunk(1));
+    assert_eq!(h.stats(leader).snapshots_incoming, 0);
+    assert!(h.has_applied(leader, "key 0"));
 }
