@@ -92,6 +92,8 @@ struct ReceivedSnapshot {
 #[derive(Clone, Copy, Debug)]
 struct CompletedTransfer {
     id: u64,
+    /// Its sender. An `id` is unique only within that node.
+    from: NodeId,
     chunks: u32,
     /// The log index of its snapshot.
     installed_at: Index,
@@ -150,6 +152,7 @@ impl SnapshotTransfers {
         // The sender has missed the final ack.
         if let Some(completed) = self.completed.get(&partition)
             && completed.id == transfer
+            && completed.from == from.id
         {
             return send_ack(
                 ctx,
@@ -208,7 +211,8 @@ impl SnapshotTransfers {
         let is_installed = replicas.install(ctx, partition, (log, records), from.id, stream);
         if is_installed {
             ctx.totals.snapshots_installed += 1;
-            self.completed.insert(partition, CompletedTransfer { id: transfer, chunks, installed_at: index });
+            let completed = CompletedTransfer { id: transfer, from: from.id, chunks, installed_at: index };
+            self.completed.insert(partition, completed);
             self.last_completed = ctx.now;
             self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
             send_ack(ctx, from, (partition, transfer), chunks, Some(index));

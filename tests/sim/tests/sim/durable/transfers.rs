@@ -1,9 +1,12 @@
-//! Snapshot transfers that stall while both nodes keep running.
+//! Snapshot transfers that stall or are repeated while both nodes keep running.
 
 use super::support::{config, hosts, ring, segments, write_keys};
 use dht::Config;
 use messages::Message;
+use paxos::LogSnapshot;
+use ring::PartitionId;
 use sim::hosts::Hosts;
+use store::Records;
 
 /// The WAL segments that the receiver has filled when its transfer stalls.
 const SEGMENTS_RECEIVED: usize = 12;
@@ -53,4 +56,27 @@ fn a_snapshot_that_is_silently_dropped_is_replaced_by_a_newer_one() {
     h.write(1, "second");
     assert!(h.replica(2).is_none());
     h.until("a newer snapshot has arrived", |h| h.is_fully_replicated(2));
+}
+
+#[test]
+fn a_transfer_is_not_taken_for_a_completed_one_of_another_sender_with_the_same_id() {
+    let mut h = ring(hosts().with_own_logs(), 3);
+    let [first, second, receiver] = h.roles();
+    let transfer = u64::MAX;
+    let mut records = Records::default();
+    records.begin_snapshot(transfer);
+    let chunk = records.next_chunk(transfer, 4 << 10).expect("the snapshot has begun");
+    assert!(chunk.is_last());
+    // A snapshot that is older than the replica completes its transfer, and changes no records.
+    let snapshot = Some(LogSnapshot { index: 0, ..h.log(receiver).snapshot() });
+    let message = Message::SnapshotChunk { partition: PartitionId(0), transfer, chunk, snapshot };
+
+    let before = h.stats(receiver).totals.snapshots_installed;
+    // Only the repetition by the same sender is answered from the completed transfer.
+    for (sender, completed) in [(first, 1), (first, 1), (second, 2)] {
+        h.inject(sender, receiver, message.clone());
+        h.advance_ms(100);
+        assert_eq!(h.stats(receiver).totals.snapshots_installed, before + completed);
+    }
+    assert!(h.has_applied(receiver, "first"));
 }
