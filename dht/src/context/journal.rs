@@ -229,6 +229,16 @@ impl Journal {
         self.bases.front().map_or(pinned, |base| base.batch.min(pinned))
     }
 
+    /// The position from which the WAL is kept for the pin `start`, as far as moving that pin can change it.
+    /// That is the base before the pin if there is a later base too, and otherwise the pin itself.
+    pub(crate) fn freeable_from(&self, start: WalPosition) -> u64 {
+        let earlier = self.bases.partition_point(|base| base.batch <= start.batch);
+        if earlier == 0 || earlier == self.bases.len() {
+            return start.position;
+        }
+        self.bases[earlier - 1].position
+    }
+
     /// Adds a record with the time of the record that follows, if that one concerns TTLs.
     /// `WriteBatch::set_time` fills in the time when the batch is issued.
     pub(crate) fn write_times(&mut self, update: &LogUpdate<Command>, ages: Option<TtlAges>) {

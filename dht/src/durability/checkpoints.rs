@@ -105,7 +105,7 @@ fn next_stream(
     }
     // The WAL is needed from the start of the oldest checkpoint to `head`, where the next batch begins.
     let (oldest_start, oldest) = journal.oldest_pin()?;
-    let is_too_long = journal.head.position.saturating_sub(oldest_start.position) > length_max;
+    let is_too_long = journal.head.position.saturating_sub(journal.freeable_from(oldest_start)) > length_max;
     // If even the oldest checkpoint is newer than the last change, the WAL has only current checkpoints, and
     // cannot shrink.
     let can_shrink = oldest_start.batch <= last_change;

@@ -681,3 +681,20 @@ fn a_shared_log_that_decides_nothing_stays_short_and_is_rarely_written_again() {
     h.heal();
     write_keys(&mut h, a, "later", 12);
 }
+
+#[test]
+fn the_wal_shrinks_after_a_backlog_that_a_base_has_repeated() {
+    let (mut h, keys) = ring(Hosts::with(1, Config { undecided_bytes_max: 256 << 10, ..config() }));
+    let [a, b, c] = h.roles();
+    h.hold(&[a], &[b, c], |message| matches!(message, Message::Log { .. }));
+    for _ in 0..100 {
+        h.submit(a, put_bytes(&keys[0], 3000));
+        h.advance_ms(2);
+    }
+    assert_eq!(joined(&h, a), 4);
+    h.heal();
+    h.advance_ms(1000);
+    write_keys(&mut h, a, "later", 12);
+    h.advance_ms(10_000);
+    assert_eq!(h.cluster.durable_leak(), None);
+}
