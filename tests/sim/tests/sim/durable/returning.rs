@@ -74,7 +74,9 @@ fn assert_old_volume_settles(seed: u64) {
         assert_eq!((status.holders, status.partitions_awaited), (4, 0), "seed {seed}: {status:?}");
         assert_eq!(status.durability.absent, [], "seed {seed}: {status:?}");
     }
-    assert!(h.is_fully_replicated(4) && holds_replicas(&h, h.at(4)), "seed {seed}");
+    // A partition has no leader during the round trips in which it joins a shared log.
+    let waited = h.until("the ring is fully replicated", |h| h.is_fully_replicated(4));
+    assert!(waited < Duration::from_millis(50) && holds_replicas(&h, h.at(4)), "seed {seed}: {waited:?}");
     assert_has_all(&mut h, 4, &keys);
 }
 

@@ -36,7 +36,8 @@ fn elections_end_on_disks_that_are_slower_than_the_election_delay() {
 #[test]
 #[ignore = "slow"]
 fn a_node_whose_disk_stays_stalled_holds_back_a_bounded_number_of_messages() {
-    let mut h = ring(Hosts::with(1, Config { partitions: 256, ..config() }), 3);
+    // A shared log would have one election for all partitions.
+    let mut h = ring(Hosts::with(1, Config { partitions: 256, ..config() }).with_own_logs(), 3);
     h.cluster.stall_disk(2, true);
     // Without a quorum, the first node keeps asking for promises: about 5,000 in this time.
     h.cut_power(3);
