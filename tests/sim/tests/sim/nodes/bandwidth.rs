@@ -454,7 +454,9 @@ fn write_p99(h: &mut Hosts, is_done: impl Fn(&Hosts, u16) -> bool) -> Duration {
 #[ignore = "slow"]
 fn a_join_at_most_doubles_the_p99_of_small_writes() {
     for (mbit, round_trip_ms) in [(20, 80), (100, 0)] {
-        let mut h = Hosts::with_segment_bytes(1, Config::default(), 1 << 20);
+        // Distant members share no log, but these are filled before their links get the delay.
+        let config = Config { shares_logs: round_trip_ms == 0, ..Config::default() };
+        let mut h = Hosts::with_segment_bytes(1, config, 1 << 20);
         h.cluster.set_records_check_interval(100_000);
         let mut h = h.formed_durable(2);
         let value = value(mbit * 250);
