@@ -80,8 +80,8 @@ pub(crate) struct WalWriter {
     intact_from: u64,
     /// Whether the last batch has had checkpoints of replicas.
     has_rewritten: bool,
-    /// The approximate size of the last base that `add_base` has written, or 0 if all entries have been
-    /// decided since.
+    /// The approximate size of the last base that `add_base` has written, or 0 once the backlog that it
+    /// repeated is decided.
     base_bytes: usize,
 }
 
@@ -183,8 +183,8 @@ impl WalWriter {
         let grown_bytes = journal.head.position.saturating_sub(last.position);
         // With nothing to repeat, the next base is small. Waiting for a multiple of a large one would keep
         // the WAL of a past backlog until the next burst of writes.
-        if self.base_bytes > 0 && replicas.shared_logs().all(|shared| shared.log.undecided().next().is_none())
-        {
+        let was_backlogged = GROWTH_PER_BASE_MIN * self.base_bytes > ctx.config.wal_slack_bytes;
+        if was_backlogged && replicas.shared_logs().all(|shared| shared.log.undecided().next().is_none()) {
             self.base_bytes = 0;
         }
         let interval_bytes =

@@ -229,14 +229,13 @@ impl Journal {
         self.bases.front().map_or(pinned, |base| base.batch.min(pinned))
     }
 
-    /// The position from which the WAL is kept for the pin `start`, as far as moving that pin can change it.
-    /// That is the base before the pin if there is a later base too, and otherwise the pin itself.
-    pub(crate) fn freeable_from(&self, start: WalPosition) -> u64 {
+    /// How much WAL is kept before the pin `start` for its base, if a new checkpoint would have a later base.
+    pub(crate) fn bytes_since_old_base(&self, start: WalPosition) -> u64 {
         let earlier = self.bases.partition_point(|base| base.batch <= start.batch);
         if earlier == 0 || earlier == self.bases.len() {
-            return start.position;
+            return 0;
         }
-        self.bases[earlier - 1].position
+        start.position.saturating_sub(self.bases[earlier - 1].position)
     }
 
     /// Adds a record with the time of the record that follows, if that one concerns TTLs.

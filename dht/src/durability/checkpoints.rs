@@ -105,7 +105,9 @@ fn next_stream(
     }
     // The WAL is needed from the start of the oldest checkpoint to `head`, where the next batch begins.
     let (oldest_start, oldest) = journal.oldest_pin()?;
-    let is_too_long = journal.head.position.saturating_sub(journal.freeable_from(oldest_start)) > length_max;
+    // The slack allows for the base before that checkpoint, unless a backlog has delayed the next base.
+    let is_too_long = journal.head.position.saturating_sub(oldest_start.position) > length_max
+        || journal.bytes_since_old_base(oldest_start) > ring::to_u64(ctx.config.wal_slack_bytes);
     // If even the oldest checkpoint is newer than the last change, the WAL has only current checkpoints, and
     // cannot shrink.
     let can_shrink = oldest_start.batch <= last_change;
