@@ -259,6 +259,11 @@ impl<M: Machine> Cluster<M> {
         &mut self.settings.config
     }
 
+    /// Leaves it to the nodes when a partition is released from its shared log.
+    pub(crate) fn stop_forced_releases(&mut self) {
+        self.settings.release_interval = None;
+    }
+
     /// Sets the replication factor that processes which are started from now on require of their ring.
     pub fn require_replication_factor(&mut self, factor: Option<u8>) {
         self.required_factor = factor;

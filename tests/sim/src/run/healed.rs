@@ -48,6 +48,8 @@ impl<M: Machine> Run<M> {
         if !self.settings.scenario.uses_collections() {
             return Ok(());
         }
+        // Each release restarts a query that waits for changes, so with forced ones it may never end.
+        self.cluster.stop_forced_releases();
         for _ in 0..TRIES_MAX {
             // Wait in every round, because a new leader restarts the lease timers.
             self.run_for(self.collections.lease_expiry_wait())?;
