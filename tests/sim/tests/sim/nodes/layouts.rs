@@ -313,9 +313,9 @@ fn the_moves_stay_throttled_after_a_restart() {
     write_keys(&mut h, 1);
     h.advance_ms(6000);
     assert!(h.change_layout(1, copies(5)).is_changed);
-    h.until("all have stored the layout", |h| {
-        up_to(5).iter().all(|host| h.node(*host).layout().copies.get() == 5) && h.are_disks_idle()
-    });
+    h.until("all know the layout", |h| up_to(5).iter().all(|host| h.node(*host).layout().copies.get() == 5));
+    // They store it meanwhile. The disks may not all be idle at once before the moves have ended.
+    h.advance_ms(20);
     h.cut_all_power();
     h.restart(&up_to(5));
     let mut most = 0;

@@ -81,7 +81,13 @@ impl Filled {
     fn fill_up(&mut self) {
         loop {
             let before = self.keys.len();
-            while self.write_batch() > 1 {}
+            while self.write_batch() > 1 {
+                // These nodes are so small that they fill faster than gossip reports it. A ring that has
+                // overshot its limit by more than one node's memory cannot be relieved by one node.
+                if self.percents().iter().any(|percent| *percent >= 90) {
+                    self.h.advance_ms(50);
+                }
+            }
             if self.keys.len() - before <= 1 {
                 break;
             }
